@@ -78,7 +78,8 @@ impl Session {
         (self.account, self.authenticated, self.unconfirmed_since) = (account, authenticated, None);
     }
 
-    /// Whether the connection may start or queue a command. Pending only while users are read.
+    /// Polls whether the connection is logged in and permitted to start or queue this command, and fails if it is
+    /// not. It is pending only while the stored users or functions are read or checked.
     pub(super) fn poll_admit(
         &mut self,
         cx: &mut Context<'_>,
@@ -201,7 +202,8 @@ pub(super) fn guard(account: Arc<Account>, entry: &'static Entry, words: Vec<Byt
     guarded
 }
 
-/// Whether a subscription outlasts a change of the users, or a move to another frontend.
+/// Whether a client may keep its subscription to the channel or pattern `name` after the users have changed, or
+/// after it has moved to another frontend.
 pub fn may_stay_subscribed(
     gateway: &Gateway,
     client: &Client,

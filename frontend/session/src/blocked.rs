@@ -1,4 +1,5 @@
-//! How far a blocked command has come, so that the next gateway goes on instead of starting over.
+//! Records how far a blocked command has come, so that after a failover the next gateway continues its wait instead
+//! of starting over.
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +7,8 @@ use prost::Message;
 use tercet_commands::{Bookmark, Wait};
 use tercet_common::value::StreamId;
 
-/// A command that waits at this gateway.
+/// The progress of a command that is blocked at this gateway: how long it has waited, and its positions in the
+/// streams that it reads.
 #[derive(Clone)]
 pub struct Blocked {
     since: Instant,

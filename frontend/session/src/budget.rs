@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tercet_commands::Reply;
 use tercet_coordinator::{Busy, OpError};
 
-/// Longer arrays are weighed by a sample of about this many elements.
+/// The approximate number of elements that are sampled to estimate the size of a longer array in a reply.
 const SAMPLE_LEN: usize = 4096;
 
 /// A shared counter with a limit. Cheap to clone.

@@ -379,7 +379,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_come_and_go() {
+    fn clients_are_registered_until_their_guard_is_dropped() {
         let clients = Arc::new(Clients::new(Hub::default()));
         let first = clients.enter(Peer::default());
         let second = clients.enter(Peer::default());

@@ -1,4 +1,5 @@
-//! What the setting `sentinel-open` allows without a login: to find the frontends, and to hear of a failover.
+//! Defines what the setting `sentinel-open` allows a client without a login: to find the frontends, and to hear of
+//! a failover.
 //!
 //! Such a client stays unauthenticated, so whatever is not listed here is refused as on any other port.
 
@@ -9,8 +10,9 @@ use crate::clients::{Client, Port};
 use crate::command::table::Entry;
 use crate::gateway::Gateway;
 
-/// The questions, and what libraries send when they connect. INFO shortens its own reply, and CLIENT TRACKING
-/// does nothing.
+/// The commands that a client may send to an open Sentinel port without a login: the questions about the frontends,
+/// and the commands that libraries send when they connect. INFO shortens its own reply, and CLIENT TRACKING does
+/// nothing.
 const COMMANDS: &[&str] = &[
     "client|getname",
     "client|id",
@@ -33,7 +35,8 @@ const COMMANDS: &[&str] = &[
     "unsubscribe",
 ];
 
-/// Limits on the patterns of a client that has not logged in. Libraries subscribe to a few short ones.
+/// The most patterns that a client without a login may subscribe to. `PATTERN_BYTES_MAX` limits the length of each.
+/// Libraries subscribe to a few short ones.
 const PATTERNS_MAX: usize = 32;
 const PATTERN_BYTES_MAX: usize = 64;
 

@@ -252,7 +252,7 @@ impl Dispatcher {
             {
                 let timeout = SUBSCRIPTION_TIMEOUT.min(self.gateway.config.slow_timeout);
                 let deadline = *command.first_failed_at.get_or_insert(now) + timeout;
-                // One that has found no shard has already waited for it.
+                // A command that has found no shard has already waited for one.
                 if now < deadline && matches!(error, Failure::Op(_)) {
                     return Some(Command { retry_at: Some(now + SUBSCRIPTION_RETRY), ..command });
                 }
@@ -321,7 +321,8 @@ impl Dispatcher {
         self.turns.replied(bytes);
     }
 
-    /// Gives back the shares that the pipeline no longer needs.
+    /// Shrinks this client's reservations in the gateway's budgets for memory and for commands to what its pipeline
+    /// still needs.
     fn release(&mut self) {
         self.memory.shrink_to(self.pipeline.bytes().next_multiple_of(MEMORY_STEP_BYTES));
         if self.pipeline.len() <= self.operations.amount() / 2 {

@@ -1,4 +1,4 @@
-//! From replies to bytes, in RESP2 or RESP3. Upstash's protocol can ask for these bytes too.
+//! Encodes replies as bytes, in RESP2 or RESP3. Upstash's protocol can ask for these bytes too.
 //!
 //! `redis-protocol` encodes what it can at little cost. ARCHITECTURE.md says why it does not encode the rest.
 
@@ -138,8 +138,8 @@ pub fn encode_push_of_strings(items: &[&[u8]], version: Version, out: &mut Bytes
     items.iter().for_each(|item| bulk(item, out));
 }
 
-/// An error line is the same in both versions. Texts may quote what a client sent, so CR and LF are
-/// taken out here, once for all.
+/// Appends an error reply, which is the same in RESP2 and RESP3. The text may quote a client's input, so any CR or
+/// LF in it is replaced by a space here.
 pub(crate) fn error(text: &str, out: &mut BytesMut) {
     let clean = if text.contains(['\r', '\n']) {
         std::borrow::Cow::Owned(text.replace(['\r', '\n'], " "))
@@ -149,7 +149,8 @@ pub(crate) fn error(text: &str, out: &mut BytesMut) {
     resp2_frame(&Resp2Frame::Error(&clean), out);
 }
 
-/// The crate estimates the room that a frame needs, and leaves any excess in the buffer.
+/// Appends a RESP2 frame through `redis-protocol`. That crate only estimates the room that a frame needs, so the
+/// excess is cut off afterwards.
 fn resp2_frame(frame: &Resp2Frame<'_>, out: &mut BytesMut) {
     let end = resp2::encode::extend_encode_borrowed(out, frame, false).expect("the buffer grows");
     out.truncate(end);
@@ -166,7 +167,7 @@ fn narrow(version: Version, kind: u8) -> u8 {
     if version == Version::Resp2 { b'*' } else { kind }
 }
 
-/// Whether each pair is an array of its own.
+/// Whether a reply of pairs is encoded in this version of RESP with each pair as an array of its own.
 fn nests_pairs(reply: &Reply, version: Version) -> bool {
     matches!((reply, version), (Reply::Pairs(_), Version::Resp3) | (Reply::MapOrPairs(_), Version::Resp2))
 }
@@ -303,9 +304,10 @@ mod tests {
             }
         }
 
-        /// The crate reads back exactly one frame, as long as what was written.
+        /// The crate `redis-protocol` decodes each encoded reply as exactly one frame, which covers all the bytes
+        /// written.
         #[test]
-        fn the_redis_protocol_crate_reads_it(reply in any_reply()) {
+        fn the_redis_protocol_crate_decodes_the_encoded_replies(reply in any_reply()) {
             let mut out = BytesMut::new();
             encode(&reply, Version::Resp2, &mut out);
             let (_, used) = resp2::decode::decode(&out).unwrap().unwrap();

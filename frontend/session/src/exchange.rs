@@ -176,7 +176,7 @@ impl Exchange {
         self.dispatcher.finish(&call, &answer);
         self.dispatcher.replied(answer.as_ref().map_or(0, reply_bytes));
         Poll::Ready(Some(match answer {
-            // It answers with pushes.
+            // The command has answered with pushes instead.
             Ok(_) if call.muted => Reply::Null,
             answer => answer.unwrap_or_else(|failure| Reply::Error(failure.line())),
         }))

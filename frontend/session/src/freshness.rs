@@ -66,12 +66,13 @@ impl Freshness {
         at.saturating_duration_since(self.origin).as_nanos() as u64 + 1
     }
 
-    /// Whether the copy has every change that was stored before `since`.
+    /// Whether this frontend's copy of the users or the functions, as `cached` says, has every change that was
+    /// stored before `since`.
     pub(crate) fn covers(&self, cached: Cached, since: Instant) -> bool {
         !self.is_shared() || self.as_of[cached as usize].load(Ordering::Acquire) >= self.moment(since)
     }
 
-    /// Whether `default` is known to have needed no password at this time or later.
+    /// Whether the stored user `default` is known to have needed no password at the time `since` or later.
     pub(super) fn was_open(&self, since: Instant) -> bool {
         self.open_as_of.load(Ordering::Acquire) >= self.moment(since)
     }

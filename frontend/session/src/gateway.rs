@@ -42,7 +42,8 @@ const STATUS_AGE_MAX: Duration = Duration::from_secs(1);
 /// it, clients with more than [`PARTIAL_BYTES_FREE`] of them are disconnected, and no command may
 /// wait for room.
 pub const PARTIAL_BYTES_MAX: usize = 1024 * 1024 * 1024;
-/// An incomplete command up to this size is always taken.
+/// The size, in bytes, up to which a client's incomplete command is accepted even if [`PARTIAL_BYTES_MAX`] is
+/// exceeded.
 pub const PARTIAL_BYTES_FREE: usize = 1024 * 1024;
 
 /// A command of several values (MSET) may be this many times as long as the longest value, and at
@@ -80,7 +81,7 @@ pub struct Gateway {
     pub(super) operations: Budget,
     /// The maximum number of connected clients: the parameter `maxclients`.
     pub clients_max: AtomicUsize,
-    /// `timeout`: idle clients are disconnected after this long. 0 means never.
+    /// The time in seconds after which an idle client is disconnected: the parameter `timeout`. 0 means never.
     pub idle_seconds_max: AtomicU64,
     /// The values that CONFIG SET has been given, by parameter name.
     pub parameters: Mutex<BTreeMap<&'static str, String>>,
@@ -226,8 +227,8 @@ impl Gateway {
         }
     }
 
-    /// Whether to warn of HTTP on the RESP port now: as in Redis, once a minute, for every page
-    /// load makes many.
+    /// Whether to log a warning about an HTTP request on the RESP port. As in Redis, it returns `true` at most once
+    /// a minute, since every page load makes many requests.
     pub fn may_warn_of_http(&self) -> bool {
         let (now, last) = (unix_seconds(), self.http_warned_at.load(Ordering::Relaxed));
         let claim =

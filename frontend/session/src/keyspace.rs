@@ -30,7 +30,8 @@ pub(super) struct Keyspace<'a> {
 }
 
 impl Keyspace<'_> {
-    /// Whether [`Self::call`] runs this command.
+    /// Whether the command with this lower-case name is one of those on whole databases that [`Self::call`] runs
+    /// inside a transaction.
     pub(super) fn serves(name: &str) -> bool {
         matches!(name, "keys" | "scan" | "dbsize" | "randomkey" | "flushdb" | "flushall" | "swapdb")
     }

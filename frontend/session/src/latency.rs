@@ -98,8 +98,8 @@ impl Histogram {
         self.0.iter().map(|bin| bin.load(Ordering::Relaxed)).sum()
     }
 
-    /// The upper bound, in microseconds, of the bin in which this share (0 to 1) of the durations
-    /// ends.
+    /// Returns a percentile of the durations, in microseconds: the upper bound of the bin that contains it. `share`
+    /// is from 0 to 1, such as 0.99 for the 99th percentile.
     pub fn percentile(&self, share: f64) -> u64 {
         let rank = ((self.count() as f64 * share).ceil() as u64).max(1);
         let mut seen = 0;

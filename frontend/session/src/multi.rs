@@ -51,10 +51,10 @@ impl Queue {
     }
 }
 
-/// Watched keys with their versions.
+/// The keys that a connection watches, with their versions.
 ///
-/// Shared with the WATCH that looks them up: the next command of the connection begins when that
-/// has ended.
+/// It is shared with the running WATCH command that looks the versions up. The connection's next command begins
+/// only when that has ended.
 #[derive(Clone, Default)]
 pub struct Watching(Arc<Mutex<Watches>>);
 
@@ -62,7 +62,7 @@ pub struct Watching(Arc<Mutex<Watches>>);
 struct Watches {
     keys: HashMap<Key, Watched>,
     has_changed: bool,
-    /// When the first of the keys was added.
+    /// The time at which the first of the keys that are being watched was added.
     since: Option<Instant>,
 }
 
@@ -76,7 +76,8 @@ impl Watching {
         watches.has_changed || !watches.keys.is_empty()
     }
 
-    /// Makes the next EXEC fail. For keys that were watched at another frontend.
+    /// Makes the next EXEC fail as if a watched key had changed. It is for keys that were watched at another
+    /// frontend, whose changes cannot be known here.
     pub fn assume_changed(&self) {
         self.0.lock().has_changed = true;
     }
@@ -108,7 +109,8 @@ impl Watching {
         watches.keys.extend(watched.into_iter().map(|watched| (watched.key.clone(), watched)));
     }
 
-    /// Ends all watching. `None` if a key is already known to have changed.
+    /// Ends all watching, and returns the watched keys for EXEC to check. Returns `None` if a key is already known
+    /// to have changed.
     pub fn take(&self) -> Option<Vec<Watched>> {
         let Watches { keys, has_changed, .. } = std::mem::take(&mut *self.0.lock());
         let keys = (!has_changed).then_some(keys)?.into_values();

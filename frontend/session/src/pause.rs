@@ -17,7 +17,8 @@ pub const PAUSE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 #[derive(Default)]
 pub struct Pause {
-    /// Whether to look at `current` at all: the usual case costs one load.
+    /// Whether a pause may be in force, so that `current` has to be checked. Without a pause, a command pays only
+    /// for this one load.
     set: AtomicBool,
     current: Mutex<Option<(Scope, Instant)>>,
 }

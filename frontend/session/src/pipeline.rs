@@ -30,7 +30,7 @@ pub const BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The number of commands that a new connection may have in flight. It is enough for common
 /// pipelines, and small in case the values turn out to be large.
 const WINDOW_START: usize = 8;
-/// Replies up to this size widen the window.
+/// The largest reply, in bytes, that widens a connection's window of commands in flight.
 const SMALL_REPLY_BYTES: usize = 16 * 1024;
 /// The target size of all replies in flight, if they are like the last one.
 const REPLIES_BYTES_TARGET: usize = 16 * 1024 * 1024;
@@ -68,7 +68,7 @@ pub enum Disposition {
     Waited,
     /// The command was answered QUEUED. It runs with EXEC, and is counted there.
     Queued,
-    /// Refused before its handler ran.
+    /// The command was refused before its handler ran.
     Rejected,
 }
 

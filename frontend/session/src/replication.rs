@@ -1,4 +1,5 @@
-//! What replication means for a gateway and its sessions. `tercet_followers` does the work.
+//! Connects a gateway and its sessions to replication: serving followers, reporting offsets, and refusing writes at
+//! a read-only site. `tercet_followers` does the work.
 
 use std::sync::Arc;
 

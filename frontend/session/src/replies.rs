@@ -1,4 +1,5 @@
-//! Whether clients are served, counted as they would count it: one for each command or request.
+//! Counts served and failed replies as clients would count them, one for each command or request, and derives
+//! symptoms from lasting failures.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,7 +8,8 @@ use parking_lot::Mutex;
 use tercet_common::metrics;
 use tercet_common::symptom::{Name, Symptom};
 
-/// The beginnings of the errors that are no fault of the client. The last is that of a search.
+/// The prefixes of the error replies that count as failures of the cluster, rather than mistakes of the client. The
+/// last is the timeout of a search.
 const FAILURES: [&str; 8] = [
     "NOREPLICAS ",
     "UNCERTAIN ",
@@ -20,7 +22,8 @@ const FAILURES: [&str; 8] = [
 ];
 /// The number of samples, a second apart, from which the symptoms of failing replies are derived.
 const SAMPLES: usize = 10;
-/// The first and the last error of a failover are fewer samples apart than this.
+/// The number of samples that must lie between the first and the last error before failing replies are a symptom.
+/// The errors of a failover are closer together.
 const FAILING_SPAN_MIN: usize = 2;
 const FAILED_PERCENT_MIN: u64 = 1;
 
@@ -52,7 +55,8 @@ impl Replies {
         (current.failed, current.error) = (current.failed + 1, Some(kind));
     }
 
-    /// Counts an error reply as what it is: a failure, or the answer to a client's mistake.
+    /// Counts an error reply: as failed if the cluster is at fault, and as served if it answers a mistake of the
+    /// client.
     pub(crate) fn error(&self, line: &str) {
         let line = line.strip_prefix("EXECABORT Transaction discarded because of: ").unwrap_or(line);
         match FAILURES.iter().find(|start| line.starts_with(*start)) {

@@ -10,9 +10,11 @@ use tokio::sync::{Mutex, mpsc, oneshot};
 
 use super::gateway::Gateway;
 
-/// Twice the time between two uploads.
+/// The largest lag of the archive, in milliseconds, at which a resharding may begin. It is twice the time between
+/// two uploads.
 const ARCHIVE_LAG_MAX_MS: u64 = 4_000;
-/// A frontend that has just begun is behind until its first upload.
+/// How long an order to reshard waits for the archive to catch up. A frontend that has just become active is behind
+/// until its first upload.
 const ARCHIVE_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct Order {
@@ -74,7 +76,8 @@ impl Gateway {
     }
 }
 
-/// Clients would wait in vain: a log closes only once the archive has all of it.
+/// Waits briefly for the archive to catch up, and refuses the resharding if it does not. A shard's log closes only
+/// once the archive has all of it, so clients would wait in vain.
 async fn check_archive(coordinator: &Coordinator) -> Result<(), String> {
     let began = Instant::now();
     while let Some(archive) = coordinator.status().archive.filter(|it| it.lag_ms > ARCHIVE_LAG_MAX_MS) {

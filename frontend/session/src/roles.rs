@@ -12,11 +12,12 @@ use tercet_coordinator::status::{FrontendStatus, is_same_address};
 use crate::clients::Peer;
 use crate::gateway::Gateway;
 
-/// A second site does not know where its source is, since the importer connects the two. Redis Sentinel also
-/// writes `?` for a master that it does not know.
+/// The address that a second site reports for its master. It does not know where its source is, since the importer
+/// connects the two. Redis Sentinel also writes `?` for a master that it does not know.
 pub(crate) const UNKNOWN_ADDRESS: &str = "?:0";
 
-/// A second site that is further behind than this reports its link as down. It is Redis's default `repl-timeout`.
+/// The lag, in milliseconds, above which a second site reports the link to its master as down. It is Redis's
+/// default `repl-timeout`.
 const LINK_TIMEOUT_MS: u64 = 60_000;
 
 /// The state of a replica's connection to its master.

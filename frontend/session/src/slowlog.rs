@@ -106,7 +106,7 @@ pub struct Slowlog {
 }
 
 impl Default for Slowlog {
-    /// Redis's defaults: 10 ms, 128 entries.
+    /// Creates a slow log with Redis's defaults: it keeps the last 128 commands that took at least 10 ms.
     fn default() -> Self {
         Self {
             slower_than_us: AtomicI64::new(10_000),

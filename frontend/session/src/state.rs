@@ -48,7 +48,7 @@ pub enum ReplyMode {
     Off,
     /// The next command is not answered.
     SkipNext,
-    /// This command is not answered.
+    /// The present command is not answered, because it follows CLIENT REPLY SKIP.
     Skip,
 }
 

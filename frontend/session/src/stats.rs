@@ -15,7 +15,8 @@ use super::replies::Replies;
 
 /// The label of commands that are in no table.
 const UNKNOWN: &str = "unknown";
-/// Outcome labels: the prefixes of error texts, in lower case. The first is for all others.
+/// The values of the metrics' label for a command's outcome: the prefixes of error texts, in lower case. The first
+/// also stands for every error that is not listed.
 const OUTCOMES: [&str; 16] = [
     "err",
     "ok",
@@ -35,7 +36,7 @@ const OUTCOMES: [&str; 16] = [
     "readonly",
 ];
 const OK: usize = 1;
-/// Different error prefixes that INFO errorstats lists.
+/// The maximum number of different error prefixes that the section `errorstats` of INFO lists.
 const ERROR_PREFIXES_MAX: usize = 128;
 
 /// How a command ended.
@@ -131,7 +132,8 @@ pub struct Stats {
     client_bytes_out: ::metrics::Counter,
 }
 
-/// The counters as they were at the last sample, and the rates since.
+/// The counts of commands and bytes at the last sample, and the rates that were computed from them and the sample
+/// before.
 struct Rate {
     at: Instant,
     processed: u64,
@@ -181,7 +183,8 @@ impl Stats {
         &self.commands[id]
     }
 
-    /// Counts a command that has been answered; `entry`: id and name, none for an unknown one.
+    /// Counts a command that has been answered, with its duration and outcome. `entry` is its id and name in the
+    /// command table, or `None` for an unknown command.
     pub fn record(&self, entry: Option<(usize, &str)>, took: Duration, outcome: CommandResult<'_>) {
         let (stats, name) = entry.map_or((&self.unknown, UNKNOWN), |(id, name)| (&self.commands[id], name));
         stats.record(name, took, outcome);
@@ -239,8 +242,8 @@ impl Stats {
         self.client_bytes_out.increment(bytes as u64);
     }
 
-    /// Called about once a second: INFO's `instantaneous_*` are the rates between the last two
-    /// calls.
+    /// Takes a sample of the counters, and must be called about once a second. INFO's fields `instantaneous_*` are
+    /// the rates between the last two samples.
     pub fn sample(&self, now: Instant) {
         self.replies.sample();
         let mut last = self.rate.lock();
@@ -261,7 +264,8 @@ impl Stats {
         self.rate.lock().rates
     }
 
-    /// CONFIG RESETSTAT. Prometheus counters go on: they must not fall.
+    /// Resets the statistics that INFO shows, as CONFIG RESETSTAT does. The Prometheus counters go on, since they
+    /// must not fall.
     pub fn clear(&self) {
         for counter in [
             &self.connections,

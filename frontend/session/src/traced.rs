@@ -24,7 +24,8 @@ pub(super) fn follow(command: Command, session: &Session, started: Result<Pendin
     })
 }
 
-/// An error's code, such as `WRONGTYPE`. The rest may quote the user's data.
+/// Returns the code at the start of an error line, such as `WRONGTYPE`, or `ERR` if it has none. The rest of the
+/// line must stay out of traces, because it may quote the user's data.
 fn code(line: &str) -> &str {
     let is_code =
         |word: &&str| (1..=16).contains(&word.len()) && word.bytes().all(|b| b.is_ascii_uppercase());

@@ -79,7 +79,8 @@ mod tests {
     use super::*;
     use crate::acl::user::hash;
 
-    /// Written while the setting was `x`. Every later release has to read this.
+    /// Stored users in format 1, as written while the `password` setting was `x`. Every later release must be able
+    /// to read them.
     const VERSION_1: &[u8] = b"users 1
 setting 2d711642b726b04401627ca9fbac32f5c8530fb1903cc4db02258717921a4881
 user app on nopass sanitize-payload %R~a* resetchannels &news -@all +@read
@@ -109,7 +110,7 @@ user default off sanitize-payload resetchannels -@all";
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(7), ..ProptestConfig::with_cases(200) })]
 
         #[test]
-        fn whatever_rules_are_accepted_survive_storage(rules in prop::collection::vec(RULE, 0..60)) {
+        fn all_accepted_rules_survive_storage(rules in prop::collection::vec(RULE, 0..60)) {
             let mut user = User::default();
             let accepted: Vec<_> = rules.iter().filter(|rule| user.apply(rule.as_bytes()).is_ok()).collect();
             let users = Directory::from([(DEFAULT_USER.into(), user)]);

@@ -81,7 +81,8 @@ impl Log {
         );
     }
 
-    /// An empty log with the same limit, for events that may yet be withdrawn.
+    /// Returns an empty ACL log with the same length limit. It collects events that may yet be withdrawn, until
+    /// [`Self::merge`] adds them to this log.
     pub(crate) fn fork(&self) -> Self {
         Self { len_max: self.len_max.load(Ordering::Relaxed).into(), ..Self::default() }
     }

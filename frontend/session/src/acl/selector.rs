@@ -134,7 +134,7 @@ impl Selector {
         self.channels.iter().any(|allowed| allowed == ALL || fits(allowed))
     }
 
-    /// Rules that make this selector from an empty one, separated by spaces.
+    /// Returns the ACL rules, separated by spaces, that turn an empty selector into this one.
     pub(super) fn rules(&self) -> Vec<u8> {
         let reset = if self.channels == [ALL] { Vec::new() } else { vec![b"resetchannels".to_vec()] };
         [self.key_rules(), reset, self.channel_rules(), self.commands.rules.clone()].concat().join(&b' ')

@@ -72,7 +72,7 @@ pub struct Users {
     coordinator: Coordinator,
     /// The `password` setting, which changes with its file.
     password: Option<Secret>,
-    /// The hash of the `password` setting that is in force. It changes only under `changing`.
+    /// The hash of the `password` setting that is in force. It is changed only while the lock `changing` is held.
     setting: RwLock<Option<String>>,
     /// The stored text that the accounts come from.
     stored: RwLock<Option<Bytes>>,
@@ -209,7 +209,8 @@ impl Users {
         }
     }
 
-    /// `requirepass`: makes this the only password of `default`, which needs none if it is empty.
+    /// Makes `password` the only password of the user `default`, as the parameter `requirepass` does. An empty one
+    /// lets that user log in without a password.
     pub(crate) async fn set_default_password(self: &Arc<Self>, password: Bytes) -> Result<(), Failure> {
         let rule = if password.is_empty() { "nopass".to_owned() } else { format!("#{}", hash(&password)) };
         let rules = ["resetpass".into(), rule.into()];

@@ -1,4 +1,4 @@
-//! One client's side of admission: what its commands cost, and the turn that it has or waits for.
+//! One client's side of admission: the cost of its commands, and the turn that it has or waits for.
 //!
 //! Only the arguments of a command are known in advance. The rest of its cost is charged to the
 //! client's next command: the bytes that it wrote, its reply, and the time that it computed.
@@ -21,8 +21,8 @@ const COST_PER_MICROSECOND: usize = 8;
 /// The number of reply bytes that count as one byte of cost. Replies are cheap, because they touch no disk and go to
 /// no replica.
 const REPLY_BYTES_PER_COST: usize = 8;
-/// A client whose unanswered commands cost no more than this needs no turn. It waits for each reply,
-/// so it cannot take more than its share.
+/// The highest total cost, in bytes, of a client's unanswered commands at which it needs no turn in admission. Such
+/// a client waits for each reply, so it cannot take more than its share.
 const SHORT_COST: usize = 4 * 1024;
 /// The number of commands in flight above which even short pipelines need a turn, and only single commands are
 /// exempt. Thousands of short pipelines are a burst too.

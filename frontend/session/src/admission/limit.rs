@@ -1,4 +1,4 @@
-//! How much work may be in flight, judged by how long it takes. Pure.
+//! Sets the limit on the work in flight from its measured delay. The module is pure.
 //!
 //! In a saturated cluster, delay grows in proportion to the work in flight (Little's law). So each
 //! measurement says how much work would take just the target delay.
@@ -23,7 +23,8 @@ const FORGETTING: u32 = 512;
 pub(super) struct Limit {
     /// The total cost of the turns that may be in flight, between [`COST_MIN`] and [`COST_MAX`].
     cost: usize,
-    /// The delay that admitting less would not remove: distance, slow disks, short commands.
+    /// The estimated delay of a turn without any queueing. Admitting less work would not remove it, since it comes
+    /// from distance, slow disks and the commands themselves.
     unloaded: Duration,
     /// The sum of the delays of the turns that have ended in this interval. `loads` sums the work
     /// that was in flight when each began, and `turns` counts them.

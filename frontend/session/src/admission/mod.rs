@@ -28,7 +28,7 @@ use self::queue::{Queue, Share};
 const TURN_COST: usize = 16 * 1024;
 /// How often the limit is adjusted while clients take turns.
 const INTERVAL: Duration = Duration::from_millis(50);
-/// After this long without a turn the limit starts afresh, because the next work may be of another kind.
+/// The time without a turn after which the admission limit is reset, because the next work may be of another kind.
 const IDLE: Duration = Duration::from_secs(2);
 /// The share of time for which the frontend's threads must be busy for the frontend, and not the workers, to be
 /// reported as the bottleneck.
@@ -54,7 +54,8 @@ impl Admission {
         }
     }
 
-    /// Spaces all writes out while background work is behind. It takes the pause for each kibibyte, and its cause.
+    /// Spaces all writes out while background work is behind. `pause` is the time to wait for each kibibyte
+    /// written, with the cause to report, and `None` ends the spacing.
     pub fn set_write_pause(&self, pause: Option<(Duration, &'static str)>) {
         self.pacer.lock().pause = pause;
         self.is_pacing.store(pause.is_some(), Ordering::Relaxed);

@@ -11,7 +11,7 @@ const COST_PER_PAUSE: f64 = 1_024.0;
 const COST_MAX: usize = 256 * 1024;
 /// How far into the past a writer may book unused time. This makes up for coarse timers.
 const BURST: Duration = Duration::from_millis(5);
-/// No write waits longer than this.
+/// The longest time for which the pacer makes a write wait.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 /// Waits that are closer together than this belong to one slowdown, which is reported once it has lasted this long.
 const SLOWDOWN_MIN: Duration = Duration::from_secs(5);

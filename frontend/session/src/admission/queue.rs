@@ -33,11 +33,13 @@ pub(super) struct Queue<T> {
     /// The waiting clients, each with the cost of its turn, ordered by virtual finishing time and
     /// then by arrival.
     waiting: BTreeMap<(u64, u64), (usize, T)>,
-    /// The cost that a client would have been served if it had always waited.
+    /// The virtual clock of fair queueing: the total cost that a client would have been served by now if it had
+    /// always been waiting.
     virtual_time: u64,
     arrivals: u64,
     interval: u64,
-    /// The cost in flight by the interval in which it began, the present one first. Never empty.
+    /// The total cost of the turns in flight, grouped by the interval in which they began, with the present
+    /// interval first. It is never empty.
     in_flight: VecDeque<usize>,
     was_reached: bool,
 }

@@ -5,7 +5,8 @@ use tercet_runner::Pending;
 
 use super::SessionContext;
 
-/// Redis's layout: a line of usage, then name and explanation of each subcommand.
+/// Builds the reply to the HELP subcommand of `container`, in Redis's layout: a line of usage, and then the name
+/// and summary of each subcommand.
 pub(super) fn help(context: &SessionContext<'_>, container: &str) -> Result<Pending, CommandError> {
     let table = context.gateway.table;
     let name = container.to_ascii_uppercase();

@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn the_unknown_is_named_as_redis_does() {
+    fn unknown_commands_get_the_errors_of_redis() {
         assert_eq!(
             refusal(&["NOPE", "a", "b"]),
             "ERR unknown command 'NOPE', with args beginning with: 'a' 'b' "

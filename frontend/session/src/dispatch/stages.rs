@@ -257,7 +257,8 @@ impl Dispatcher {
             .map_err(|error| self.abort(entry, error))
     }
 
-    /// The bytes that the command holds while it runs.
+    /// Returns the memory that the command holds while it runs, in bytes. For an EXEC, that includes the queued
+    /// commands.
     #[inline]
     fn weigh(&self, Attempt { entry, command, .. }: &Attempt<'_>) -> usize {
         let words = command.words.iter().map(|word| word.len() + size_of::<Bytes>()).sum::<usize>();

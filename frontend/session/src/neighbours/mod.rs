@@ -1,4 +1,5 @@
-//! What the gateways of a sharded cluster tell each other.
+//! The messages between the gateways of a sharded cluster: published messages, and news of changed users, functions
+//! and scripts.
 
 pub mod documents;
 pub(crate) mod messages;

@@ -1,7 +1,8 @@
 //! Tells cluster clients that the shards are merged.
 //!
-//! A standby relays every command, so a cluster client would go on taking it for a master, and count all keys twice.
-//! Other clients of that standby cannot follow MOVED. No client says which kind it is, but its habits show.
+//! A standby relays every command, so a cluster client would go on taking it for a master, and count all keys
+//! twice. Other clients of that standby cannot follow MOVED. No client says which kind it is, but its commands give
+//! hints.
 
 use bytes::Bytes;
 use tercet_commands::CommandError;
@@ -12,7 +13,8 @@ use crate::Session;
 use crate::command::table::Entry;
 use crate::gateway::Gateway;
 
-/// A client that has found the right frontend for this many slots in a row knows where the slots are.
+/// The number of different slots that a client must send to the right frontend, without a MOVED between them, to be
+/// taken for a cluster client.
 const HITS_MIN: u32 = 8;
 const MERGED: &str = "CLUSTERDOWN the shards have been merged; read CLUSTER SLOTS and send the command again";
 
@@ -20,7 +22,8 @@ const MERGED: &str = "CLUSTERDOWN the shards have been merged; read CLUSTER SLOT
 /// Cluster client. They are part of a saved session.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct ClientHints {
-    /// A bit for each slot, modulo 64, that was served since the last MOVED among several shards.
+    /// A bitmap of the hash slots, modulo 64, for which the client has come to the right one of several frontends
+    /// since its last MOVED.
     #[prost(uint64, tag = "1")]
     hits: u64,
     /// Whether the client has sent READONLY, and so expects replicas to serve its reads.
@@ -32,8 +35,8 @@ pub struct ClientHints {
     /// those of the others.
     #[prost(bool, tag = "4")]
     has_listed: bool,
-    /// The client has sent CONFIG GET without the permission. No sentinel has that command, so the client takes
-    /// this port for a data server.
+    /// Whether the client has sent CONFIG GET without the permission. No sentinel has that command, so the client
+    /// takes this port for a data server.
     #[prost(bool, tag = "5")]
     pub(crate) was_denied_config: bool,
 }
@@ -44,13 +47,14 @@ impl Session {
         name.starts_with("redis-py") || name.starts_with("valkey-py")
     }
 
-    /// Notes a command that has come while other frontends have shards too.
+    /// Updates the hints that the client is a cluster client, from a command that it has sent while other frontends
+    /// have shards too. `is_here` says whether this frontend serves the command's `slot`.
     pub(crate) fn note_habit(&mut self, entry: &Entry, slot: Option<u16>, is_here: bool) {
         self.client_hints.knows_of_merge = false;
         match slot {
             Some(slot) if is_here => self.client_hints.hits |= 1 << (slot % 64),
             Some(_) => self.client_hints.hits = 0,
-            // Only that library's cluster client begins so.
+            // Of redis-py's clients, only the one for clusters begins with COMMAND.
             None if entry.name == "command" && self.is_redis_py() => self.client_hints.hits = u64::MAX,
             None => self.client_hints.has_listed |= matches!(entry.name, "dbsize" | "keys" | "scan"),
         }

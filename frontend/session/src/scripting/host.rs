@@ -20,7 +20,8 @@ use crate::gateway::Gateway;
 use crate::growth::check_indexes;
 use crate::keyspace::Keyspace;
 
-/// Limits the arguments of all writes and messages of one run, which are in memory until it ends.
+/// The maximum total size, in bytes, of the arguments of all writes and messages in one run of a script. They stay
+/// in memory until the run ends.
 const WRITTEN_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// The maximum size of the commands of one run that MONITOR shows, in bytes. They stay in memory until the
 /// run ends.

@@ -5,8 +5,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 const SKIPS_MAX: u32 = 1_023;
 
-/// Backs off exponentially while inline runs fail. One failure means little: the thread may just
-/// have been preempted. Races between clients only blur the counts.
+/// Decides whether a script is tried inline before it is given a thread, backing off exponentially while inline
+/// runs fail. One failure means little: the thread may just have been preempted. Races between clients only blur
+/// the counts.
 #[derive(Default)]
 pub(super) struct Pace {
     penalty: AtomicU32,

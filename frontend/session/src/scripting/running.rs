@@ -24,7 +24,7 @@ pub(crate) enum Kind {
 /// A script or function that is running on a thread, as other clients see it.
 pub(crate) struct Run {
     kind: Kind,
-    /// The command that started it.
+    /// The words of the command that has started the script or function.
     pub(crate) words: Vec<Bytes>,
     pub(crate) started_at: Instant,
     is_busy: AtomicBool,
@@ -40,7 +40,8 @@ pub struct Running {
     /// The number of runs that count as busy. Every command reads it, so it is kept outside the
     /// lock.
     busy: AtomicUsize,
-    /// `busy-reply-threshold`. With 0, no script counts as busy and each can be killed at once.
+    /// The time in milliseconds after which a running script counts as busy: the parameter `busy-reply-threshold`.
+    /// With 0, no script counts as busy and each can be killed at once.
     pub threshold_ms: AtomicI64,
 }
 
@@ -67,8 +68,8 @@ impl Running {
         Registration { running: self.clone(), run, killed }
     }
 
-    /// The error for a command while a script has computed for longer than the threshold, and has locked
-    /// keys that are `in_the_way`.
+    /// Returns the BUSY error for a command if some script has computed for longer than the threshold, and
+    /// `in_the_way` is true of the keys that it has locked.
     pub fn busy(&self, in_the_way: impl Fn(&HashSet<Key>) -> bool) -> Option<CommandError> {
         if self.busy.load(Relaxed) == 0 {
             return None;

@@ -27,7 +27,8 @@ const PREFIX: &str = "script:";
 pub(crate) const FLUSH_MARK: &str = "flushed";
 const SHA_DIGITS: usize = 40;
 const CACHE_BYTES: usize = 64 * 1024 * 1024;
-/// Limits the scripts that are being stored in the background, each with about the size of its task.
+/// The maximum memory, in bytes, of the scripts that are being stored in the background. Each counts with its text
+/// and the approximate size of its task.
 const STORING_BYTES_MAX: usize = 64 * 1024 * 1024;
 const TASK_BYTES: usize = 16 * 1024;
 const FLUSH_PAGE_KEYS: usize = 1_000;

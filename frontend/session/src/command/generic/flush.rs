@@ -59,7 +59,7 @@ mod tests {
     use crate::command::testing::Gateway;
 
     #[test]
-    fn everything_goes() {
+    fn flushall_deletes_every_key() {
         Gateway::check(
             r#"
             mset a 1 b 2 => +OK
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn one_database_goes_or_all() {
+    fn flushdb_empties_one_database_and_flushall_all() {
         Gateway::check(
             r#"
             set a 0 => +OK

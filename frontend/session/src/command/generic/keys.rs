@@ -1,4 +1,4 @@
-//! `KEYS pattern`, `RANDOMKEY`, `DBSIZE`: what is in a database.
+//! `KEYS pattern`, `RANDOMKEY` and `DBSIZE`, which list, sample and count the keys of a database.
 
 use tercet_commands::glob::glob_match;
 use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, ResponsePolicy, Tips};
@@ -159,7 +159,7 @@ mod tests {
     use crate::command::testing::Gateway;
 
     #[test]
-    fn what_is_there() {
+    fn keys_randomkey_and_dbsize_show_the_stored_keys() {
         Gateway::check(
             r#"
             randomkey => nil

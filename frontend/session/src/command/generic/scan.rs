@@ -70,7 +70,7 @@ impl Place {
     /// The place before all keys that share the position's partition and prefix.
     fn before(position: RowId) -> Self {
         let prefix = u128::from_be_bytes(position.hash.0) >> TAIL_BITS;
-        // 30 bits are left of it.
+        // Only 30 bits of the hash are left, so the cast loses nothing.
         Self(u64::from(position.partition.get()) << PREFIX_BITS | prefix as u64)
     }
 
@@ -467,17 +467,17 @@ mod tests {
         let position = |key: &ListedKey| RowId { partition: key.place.0, hash: key.place.1 };
         let mut scan = scan_of(crowd.clone(), None, 3);
         assert_eq!((scan.take(), scan.found.len()), (Some(Place::START), 10));
-        // The page of the engine ends among them: it takes more reading, whatever the time.
+        // The engine's page ends among these keys, so the scan must read on, however long it has taken.
         let mut scan = scan_of(crowd[..5].to_vec(), Some(position(&crowd[5])), 3);
         assert_eq!((scan.take(), scan.give_up(EMPTY_PAGE_TIMEOUT)), (None, None));
-        // It ends before them.
+        // The page ends before these keys.
         let mut scan = scan_of(Vec::new(), Some(position(&crowd[0])), 3);
         assert_eq!(scan.take(), None);
         assert_eq!(scan.give_up(EMPTY_PAGE_TIMEOUT), Some(Place::of(&crowd[0])));
     }
 
     #[test]
-    fn the_literal_beginning_of_a_pattern() {
+    fn the_literal_prefix_of_a_pattern_is_found() {
         for (pattern, len) in
             [("", 0), ("user:*", 5), ("*", 0), ("a?c", 1), ("ab[c]", 2), (r"a\*b", 1), ("abc", 3)]
         {

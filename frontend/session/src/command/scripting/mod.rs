@@ -60,7 +60,7 @@ fn kill(context: &SessionContext<'_>, kind: Kind) -> Result<Pending, CommandErro
     })
 }
 
-/// Whether the arguments are `[ASYNC | SYNC]`, which mean the same here.
+/// Whether the arguments of a flush are valid: none, ASYNC or SYNC. All three have the same effect in Tercet.
 fn is_flush_mode(mut args: Args) -> bool {
     args.is_empty() || (args.take_keyword("ASYNC") || args.take_keyword("SYNC")) && args.is_empty()
 }

@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses() {
+    fn invalid_arguments_are_refused_as_in_redis() {
         Gateway::check(
             r#"
             set k v => +OK

@@ -69,7 +69,7 @@ fn psync(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Co
     if options.functions_only {
         return Err(CommandError::text(NO_REPLICAS));
     }
-    // Its snapshot would replace the follower's data by none.
+    // This frontend's snapshot would replace the follower's data by none.
     if site.status().is_some_and(|source| source.lag_ms.is_none()) {
         return Err(CommandError::text("LOADING this cluster has yet to load a snapshot of its own source"));
     }

@@ -1,5 +1,5 @@
-//! `WAIT numreplicas timeout`, `WAITAOF numlocal numreplicas timeout`: what the words of Redis
-//! replication mean over a quorum.
+//! `WAIT numreplicas timeout` and `WAITAOF numlocal numreplicas timeout`, which report the copies on the workers as
+//! Redis reports its replicas.
 //!
 //! A write is acknowledged when a quorum has committed it, so that many copies are there already.
 //! The last one follows soon, or once its worker is back.
@@ -70,7 +70,8 @@ fn next_timeout(args: &mut Args) -> Result<Option<Duration>, CommandError> {
     Ok((millis > 0).then(|| Duration::from_millis(millis)))
 }
 
-/// Copies beside the first that every write has which was acknowledged before.
+/// Returns how many copies beside the first every acknowledged write has, which is the answer of WAIT. If a quorum
+/// has fewer than `wanted`, it waits up to `timeout` for the remaining replicas.
 fn copies(
     context: &SessionContext<'_>,
     wanted: i64,

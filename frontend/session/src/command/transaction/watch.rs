@@ -35,7 +35,7 @@ fn watch(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Co
     }
     let watching = context.session.watching.clone();
     let mut keys = args.rest_as_keys()?;
-    // The first look counts.
+    // A key that is watched already keeps the version from its first WATCH.
     keys.retain(|key| !watching.has(key));
     check_key_count(watching.len() + keys.len())?;
     let coordinator = context.coordinator.clone();

@@ -122,7 +122,8 @@ fn kill(context: &mut SessionContext<'_>, filter: &Filter) -> Vec<Arc<Client>> {
     killed
 }
 
-/// Replies when the other connections are closed, so that no later command still finds them.
+/// Sends `reply` once the connections of the `killed` clients, except the caller's own, are closed, so that no
+/// later command still finds them.
 fn once_gone(context: &SessionContext<'_>, reply: Reply, killed: Vec<Arc<Client>>) -> Pending {
     let (clients, me) = (context.gateway.clients.clone(), context.session.client.id);
     Pending::later(async move {

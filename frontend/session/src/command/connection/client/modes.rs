@@ -58,7 +58,7 @@ fn reply(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Co
     } else {
         return Err(CommandError::SYNTAX);
     }
-    // Sent after ON only: the connection looks at the mode after this.
+    // This reply is sent only for ON, because the connection checks the mode afterwards.
     Ok(Pending::Ready(Reply::OK))
 }
 

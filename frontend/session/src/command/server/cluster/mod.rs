@@ -114,7 +114,8 @@ fn unsupported(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pendi
     Err(CommandError::text(format!("ERR unknown subcommand '{}'. Try CLUSTER HELP.", quoted(&name))))
 }
 
-/// The state is always `ok`. Some clients would not connect otherwise, although most keys have a quorum.
+/// Runs CLUSTER INFO. It always reports the state `ok`, because some clients would not connect otherwise, even when
+/// most keys have a quorum.
 fn info(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
     Topology::answer(context, |Topology { nodes, asked }| {
         let numbers = [

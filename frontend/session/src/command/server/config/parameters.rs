@@ -18,7 +18,7 @@ pub(super) struct Parameter {
 }
 
 type Read = fn(&Gateway) -> String;
-/// Puts a normalized value into effect.
+/// The function that puts a new value of a CONFIG parameter into effect. The value has been checked and normalized.
 type Apply = fn(&Gateway, &str);
 
 enum Get {
@@ -30,7 +30,7 @@ enum Get {
 #[derive(Clone, Copy)]
 pub(super) enum Set {
     Never,
-    /// Any value but the present one is refused with this reason.
+    /// CONFIG SET refuses any value but the present one, with this reason.
     Refused(Syntax, &'static str),
     Accepted(Syntax, Apply),
 }
@@ -75,13 +75,14 @@ const fn fixed(name: &'static str, read: Read) -> Parameter {
     Parameter { name, get: Get::Live(read), set: Set::Never }
 }
 
+/// Declares a parameter for which CONFIG SET accepts only the present value, and refuses others with `reason`.
 /// Another value would promise something that Tercet does not do.
 const fn pinned(name: &'static str, read: Read, syntax: Syntax, reason: &'static str) -> Parameter {
     Parameter { name, get: Get::Live(read), set: Set::Refused(syntax, reason) }
 }
 
-/// Changes only what CONFIG GET and INFO show. Most of these tune a mechanism that Tercet does not
-/// have, or ask for less durability than every write gets anyway.
+/// Declares a parameter that CONFIG SET accepts without any effect, except on what CONFIG GET and INFO show. Most
+/// of these tune a mechanism that Tercet does not have, or ask for less durability than every write gets anyway.
 const fn remembered(name: &'static str, default: &'static str, syntax: Syntax) -> Parameter {
     Parameter { name, get: Get::Remembered(default), set: Set::Accepted(syntax, |_, _| {}) }
 }
@@ -295,7 +296,8 @@ const ALIASES: &[(&str, &str)] = &[
     ("zset-max-ziplist-value", "zset-max-listpack-value"),
 ];
 
-/// Where the buffer limits for replicas are remembered. Followers go by `follower-backlog-bytes` instead.
+/// The key under which the replicas' part of `client-output-buffer-limit` is remembered. It has no effect, since
+/// followers go by `follower-backlog-bytes` instead.
 const REPLICA_BUFFER_LIMITS: &str = "client-output-buffer-limit slave";
 
 fn stored_value(gateway: &Gateway, name: &str, default: &str) -> String {

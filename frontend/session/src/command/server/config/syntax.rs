@@ -8,14 +8,15 @@ pub(super) enum Syntax {
     YesNo,
     /// An integer between a minimum and a maximum, both included.
     Integer(i64, i64),
-    /// Bytes, with an optional unit such as `mb`.
+    /// A size in bytes, with an optional unit such as `mb`.
     Memory,
     OneOf(&'static [&'static str]),
     Other(fn(&str) -> Result<String, String>),
 }
 
 impl Syntax {
-    /// The value as CONFIG GET shows it, or Redis's reason for refusing it.
+    /// Checks a parameter's value against this syntax. Returns it in the form that CONFIG GET shows, or Redis's
+    /// reason for refusing it.
     pub(super) fn normalize(self, text: &str) -> Result<String, String> {
         let lower = text.to_ascii_lowercase();
         match self {
@@ -86,7 +87,8 @@ pub(super) fn percentiles(text: &str) -> Result<String, String> {
     Ok(text.split_whitespace().map(percentile).collect::<Result<Vec<_>, _>>()?.join(" "))
 }
 
-/// `client-output-buffer-limit`: groups of a class, a hard limit, a soft limit and its seconds.
+/// Checks a value of `client-output-buffer-limit`, and returns it in its normal form. It consists of groups of four
+/// words: a class of clients, a hard limit, a soft limit, and the seconds for the soft limit.
 pub(super) fn buffer_limits(text: &str) -> Result<String, String> {
     let words: Vec<&str> = text.split_whitespace().collect();
     let group = |group: &[&str]| {

@@ -72,7 +72,8 @@ fn run(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Comm
     }))
 }
 
-/// Sections in the order of the table, whatever the order of the names.
+/// Returns the sections among `offered` that the arguments of INFO ask for. They keep the order of `offered`,
+/// whatever the order of `names`.
 fn choose(offered: &'static [Section], names: &[Vec<u8>]) -> Vec<&'static Section> {
     let named = |name: &str| names.iter().any(|n| n == name.as_bytes());
     let (all, everything) = (named("all"), named("everything"));

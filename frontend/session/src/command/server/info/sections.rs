@@ -19,21 +19,21 @@ use crate::command::server::module::{MODULES, Module};
 use crate::gateway::Gateway;
 use crate::roles::{Link, Roles, Upstream, split};
 
-/// The inputs of the sections.
+/// The state of the frontend and the cluster from which the sections of INFO are written.
 pub(super) struct Facts<'a> {
     pub gateway: &'a Gateway,
     pub port: Port,
     pub status: Arc<ClusterStatus>,
     pub keys: Option<KeyCounts>,
     pub roles: Roles,
-    /// The lines about masters, at the Sentinel port.
+    /// The lines of the section `sentinel` that describe the masters. They are needed only at the Sentinel port.
     pub masters: Vec<String>,
 }
 
 pub(super) struct Section {
     pub name: &'static str,
     pub title: &'static str,
-    /// Part of a bare INFO.
+    /// Whether INFO shows this section when it is called without arguments.
     pub by_default: bool,
     pub write: fn(&Facts<'_>, &mut String),
 }
@@ -58,7 +58,8 @@ pub(super) const SENTINEL_SECTIONS: &[Section] = &[SERVER, CLIENTS, STATS, CPU, 
 /// The sections of INFO that are shown to a client that has not logged in. See [`crate::discovery`].
 pub(super) const DISCOVERY_SECTIONS: &[Section] = &[Section { write: identity, ..SERVER }, SENTINEL];
 
-/// Programs take a server with the section `sentinel` for one that has no keys, so it is not among these.
+/// The sections of INFO at the data port, in the order in which they are shown. `sentinel` is not among them,
+/// because programs take a server with that section for one that has no keys.
 pub(super) const SECTIONS: &[Section] = &[
     SERVER,
     CLIENTS,
@@ -90,7 +91,8 @@ fn field(out: &mut String, name: &str, value: impl Display) {
     let _ = write!(out, "{name}:{value}\r\n");
 }
 
-/// Measures of what a frontend never does, such as to fork or to defragment.
+/// Writes each of the INFO fields `names` with the value 0. They measure things that a frontend never does, such as
+/// forking or defragmenting.
 fn zeros(out: &mut String, names: &[&str]) {
     for name in names {
         field(out, name, 0);
@@ -170,7 +172,7 @@ fn memory(facts: &Facts<'_>, out: &mut String) {
     zeros(out, &["mem_clients_slaves", "mem_cluster_links", "mem_aof_buffer", "active_defrag_running"]);
 }
 
-/// 1 if there is nothing to compare with, since tools cannot parse an infinity.
+/// Returns `part / whole`, or 1 if `whole` is zero, since tools cannot parse an infinity.
 fn ratio(part: u64, whole: u64) -> f64 {
     if whole == 0 { 1.0 } else { part as f64 / whole as f64 }
 }
@@ -338,7 +340,8 @@ fn replication(facts: &Facts<'_>, out: &mut String) {
     field(out, "tercet_replicas_per_key", facts.status.replicas);
 }
 
-/// The fields that only a replica has. A standby reads through the active frontend, so it is never behind.
+/// Writes the fields of INFO's replication section that only a replica has. A standby reads through the active
+/// frontend, so it is never shown as behind.
 fn replica(gateway: &Gateway, upstream: &Upstream, offset: u64, out: &mut String) {
     let ((host, port), is_up) = (split(&upstream.address), upstream.link == Link::Up);
     field(out, "role", "slave");

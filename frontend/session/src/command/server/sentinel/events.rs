@@ -36,8 +36,9 @@ pub fn announce_switch(gateway: &Gateway, old: &str, new: &str) {
     gateway.hub().send(announced.iter().cloned().map(Notice::Message).collect());
 }
 
-/// Call this after a promotion or a demotion. If a read-only site reports itself as a replica, a promotion gives it
-/// a master, which is announced. A demotion withdraws the last announcement.
+/// Tells Sentinel subscribers of this site's new role, and must be called after a promotion or a demotion. If a
+/// read-only site reports itself as a replica, a promotion gives it a master, which is announced. A demotion
+/// withdraws the last announcement.
 pub(crate) fn announce_site_role(gateway: &Gateway) {
     if gateway.config.read_only_role == ReportedRole::Replica
         && let Some(active) = roles(gateway).active()

@@ -17,7 +17,8 @@ use crate::command::{Handler, SessionContext, Spec};
 use crate::gateway::Gateway;
 use crate::roles::{Link, Roles, Upstream, sentinel_address, split};
 
-/// Libraries go on to their next sentinel after this error, which some do not after an empty reply.
+/// The error with which SENTINEL says that a read-only site has no master. Libraries go on to their next sentinel
+/// after this error, which some do not after an empty reply.
 const NO_MASTER: &str = "IDONTKNOW this site is read-only and has no master; ask a sentinel of another site";
 
 /// The fields in which Redis Sentinel shows its pings and timers for any server. Frontends watch each other in
@@ -92,7 +93,8 @@ fn check_one_shard(context: &SessionContext<'_>) -> Result<(), CommandError> {
     context.coordinator.shards().map_or(Ok(()), |_| Err(CommandError::text(SHARDED)))
 }
 
-/// The roles in a cluster of one shard, and its active frontend.
+/// Returns the frontends' roles as this client is to see them, and the active frontend. Fails if the cluster has
+/// several shards, or no frontend is active yet.
 pub(super) fn one_shard(context: &SessionContext<'_>) -> Result<(Roles, FrontendStatus), CommandError> {
     check_one_shard(context)?;
     let roles = Roles::new(context.gateway, &context.session.client.peer);
@@ -100,7 +102,8 @@ pub(super) fn one_shard(context: &SessionContext<'_>) -> Result<(Roles, Frontend
     Ok((roles, active))
 }
 
-/// Like [`one_shard`], but it fails if the active frontend is no master.
+/// Returns the frontends' roles and the active frontend like [`one_shard`], but also fails if that frontend does
+/// not report itself as a master.
 fn with_master(context: &SessionContext<'_>) -> Result<(Roles, FrontendStatus), CommandError> {
     let (roles, active) = one_shard(context)?;
     if roles.is_replica_site() { Err(CommandError::text(NO_MASTER)) } else { Ok((roles, active)) }
