@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn silence_fails_and_an_earlier_release_passes() {
+    async fn an_unanswered_echo_fails_and_an_unimplemented_one_passes() {
         assert_eq!(returns(std::future::pending()).await.unwrap_err().code(), Code::DeadlineExceeded);
         returns(async { Err(Status::unimplemented("")) }).await.unwrap();
     }

@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_come_back() {
+    fn listed_keys_round_trip() {
         for (expiries, database) in [([None; 3], Database::ZERO), ([None, Some(5), Some(-1)], Database::MAX)]
         {
             let keys = keys(expiries, database);
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_come_back() {
+    fn filters_round_trip() {
         for data_type in [None, Some(DataType::Stream)] {
             let filter = KeyFilter { database: Database::MAX, prefix: "user:".into(), data_type };
             let request = with_filter(v1::ScanRequest::default(), &filter);

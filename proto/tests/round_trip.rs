@@ -198,7 +198,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_an_answer_or_an_error(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn any_bytes_decode_or_give_an_error(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         if let Ok(wire) = v1::Request::decode(bytes.as_slice()) {
             let _ = request_from_wire(wire);
         }
@@ -213,7 +213,7 @@ proptest! {
     /// Valid messages with some bytes changed reach much deeper into the decoder than random bytes do. A message that
     /// still decodes must mean the same when it is encoded again.
     #[test]
-    fn damaged_messages_are_an_answer_or_an_error(
+    fn damaged_messages_decode_or_give_an_error(
         request in request(),
         damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
     ) {
