@@ -67,7 +67,8 @@ impl TcpStream {
         }
     }
 
-    /// A simulated peer has room for everything, so there a write needs no timeout.
+    /// Sets the timeout for writes to a real socket. It does nothing on a simulated one, whose peer has room for
+    /// everything.
     pub fn set_write_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
         match self {
             Self::Real(socket) => socket.set_write_timeout(timeout),
@@ -123,7 +124,8 @@ mod simulated {
         crate::thread::block_on(&Handle::current(), future)
     }
 
-    /// A pipe to the task that holds the socket, because a simulator's sockets belong to the thread of its runtimes.
+    /// A simulated connection as a blocking thread uses it: a pipe to the task that holds the socket. The pipe is
+    /// needed because a simulator's sockets belong to the thread of its runtimes.
     #[derive(Clone)]
     pub struct Connection {
         pipe: Arc<Mutex<DuplexStream>>,

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_lull_ends_a_pause_early() {
+    async fn a_pause_ends_early_only_when_all_threads_are_idle() {
         for (parked, waits_again) in [(1, false), (2, true)] {
             let threads = awake(2);
             threads.others_parked().await;
