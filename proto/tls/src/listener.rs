@@ -131,7 +131,7 @@ impl Protocol {
         };
         let mut first = [0];
         if let Ok(Ok(0) | Err(_)) = timeout_at(deadline, tcp.peek(&mut first)).await {
-            // A load balancer checking that the port is open.
+            // This is a load balancer checking that the port is open.
             return None;
         }
         // A peer that stays silent is plain too: a TLS client speaks first.
