@@ -18,7 +18,7 @@ use crate::transaction::Transaction;
 
 /// The most pages that a flush lists to find a database's keys. If that finds them all, and they are at most
 /// [`SMALL_KEYS_MAX`], they are deleted one by one. Otherwise the database is retired.
-const SMALL_PAGES_MAX: usize = 8;
+const SMALL_PAGES_MAX: usize = 32;
 pub(super) const SMALL_KEYS_MAX: usize = 1_000;
 
 /// How to flush a range of stored databases.
