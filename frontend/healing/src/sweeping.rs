@@ -129,6 +129,51 @@ impl Urgency {
     }
 }
 
+/// How far the sweeper is behind, by the pages of its present and its previous round.
+#[derive(Default)]
+pub struct Backlog {
+    present: RoundBacklog,
+    previous: RoundBacklog,
+}
+
+#[derive(Clone, Copy, Default)]
+struct RoundBacklog {
+    /// The highest [lag](Urgency::lag) of any page.
+    lag: Duration,
+    /// Whether any page was [crowded](Triage::is_crowded).
+    has_left_rows: bool,
+}
+
+impl Backlog {
+    /// Records a page whose keys were deleted.
+    pub fn note_page(&mut self, lag: Duration, is_crowded: bool) {
+        self.present.lag = self.present.lag.max(lag);
+        self.present.has_left_rows |= is_crowded;
+    }
+
+    /// Ends a round. One that has failed or was left out says nothing about the backlog.
+    pub fn end_round(&mut self, has_succeeded: bool) {
+        let ended = std::mem::take(&mut self.present);
+        self.previous = if has_succeeded { ended } else { RoundBacklog::default() };
+    }
+
+    pub fn lag(&self) -> Duration {
+        self.present.lag.max(self.previous.lag)
+    }
+
+    /// Whether the workers may have left expired rows out of their listings.
+    pub fn has_left_rows(&self) -> bool {
+        self.present.has_left_rows || self.previous.has_left_rows
+    }
+
+    /// Whether the sweeper gives up its schedule, and goes as fast as it can. A round takes only one listing from a
+    /// crowded partition, so rounds must be short to empty it. And while the throttle hears of a lag, it takes the
+    /// sweeper's rate for all that the sweeper can do.
+    pub fn calls_for_hurry(&self) -> bool {
+        self.has_left_rows() || !self.lag().is_zero()
+    }
+}
+
 fn is_same_partition(one: &Row, other: &Row) -> bool {
     one.key.partition() == other.key.partition()
 }
@@ -238,6 +283,20 @@ mod tests {
             let time = Urgency::Patient.page_time(&triage, 1_024, 1_024);
             assert_eq!((triage.is_crowded(), time.is_zero()), (is_crowded, is_crowded));
         }
+    }
+
+    #[test]
+    fn a_crowded_partition_hurries_whole_rounds_until_one_has_found_none() {
+        let mut backlog = Backlog::default();
+        let hurries = [false, true, true, false, false].map(|is_crowded| {
+            let at_start = backlog.calls_for_hurry();
+            backlog.note_page(Duration::ZERO, is_crowded);
+            backlog.note_page(Duration::ZERO, false);
+            let at_end = backlog.calls_for_hurry();
+            backlog.end_round(true);
+            (at_start, at_end)
+        });
+        assert_eq!(hurries, [(false, false), (false, true), (true, true), (true, true), (false, false)]);
     }
 
     /// At such rates the rounds grow slowly, and the first long one may postpone all its keys.

@@ -16,7 +16,7 @@ use tercet_coordinator::api::ReadLevel;
 use tercet_coordinator::{Coordinator, OpError};
 use tercet_healing::Peers;
 use tercet_healing::expired::{Clocks, collect_expired};
-use tercet_healing::sweeping::{PATIENT_ROUND_MAX, Triage, Urgency, puts_at_once};
+use tercet_healing::sweeping::{Backlog, PATIENT_ROUND_MAX, Triage, Urgency, puts_at_once};
 use tokio::time::{sleep, sleep_until};
 
 use crate::Cluster;
@@ -35,15 +35,9 @@ const CLOCK_SPREAD: Duration = Duration::from_millis(2 * time::SKEW_MAX_MS + 1_0
 struct Sweeper<'a> {
     cluster: &'a Cluster,
     coordinator: &'a Coordinator,
-    /// The highest lag of any page in the previous round.
-    earlier_lag: Duration,
-    /// The highest lag of any page in this round. See [`Urgency::lag`].
-    lag: Duration,
-    /// Whether this round has deleted so many keys of one partition that the workers may have left others out of
-    /// their listings. The next round then begins at once.
-    has_left_rows: bool,
-    /// When a page was last swept with [`Urgency::Patient`].
-    patient_at: Option<Instant>,
+    backlog: Backlog,
+    /// Until when the expired keys may include some that were left to wait on purpose.
+    patient_until: Instant,
 }
 
 /// The sweeper's decisions about one page of expired rows.
@@ -61,9 +55,8 @@ struct Plan {
 /// Deletes the shard's expired keys in repeated rounds, until the future is dropped.
 pub(crate) async fn run(cluster: &Cluster, coordinator: &Coordinator) {
     let (interval, start) = (cluster.config.sweep_interval, RowId::start_of(cluster.partitions.first));
-    let (earlier_lag, lag) = (Duration::ZERO, Duration::ZERO);
     let mut sweeper =
-        Sweeper { cluster, coordinator, earlier_lag, lag, has_left_rows: false, patient_at: None };
+        Sweeper { cluster, coordinator, backlog: Backlog::default(), patient_until: Instant::now() };
     let (mut from, mut pause, mut swept_at) = (start, interval, Instant::now());
     loop {
         sleep(pause).await;
@@ -73,19 +66,18 @@ pub(crate) async fn run(cluster: &Cluster, coordinator: &Coordinator) {
             let outcome = sweeper.round(&mut from).await;
             cluster.hub.background().note("looking for expired keys", outcome).is_some()
         };
-        (sweeper.earlier_lag, sweeper.lag) =
-            (if is_done { sweeper.lag } else { Duration::ZERO }, Duration::ZERO);
+        sweeper.backlog.end_round(is_done);
         sweeper.report_lag();
         // After an error, the next round continues where this one has stopped.
         from = if is_done { start } else { from };
-        let has_left_rows = std::mem::take(&mut sweeper.has_left_rows);
+        let has_left_rows = sweeper.backlog.has_left_rows();
         // A dispute about the time ends a round early, without an error.
         if is_done && !has_left_rows && !time::is_disputed() {
             swept_at = began;
         }
         pause = match (is_done, has_left_rows) {
             (true, true) => Duration::ZERO,
-            (true, false) if sweeper.earlier_lag > Duration::ZERO => interval.saturating_sub(began.elapsed()),
+            (true, false) if sweeper.backlog.calls_for_hurry() => interval.saturating_sub(began.elapsed()),
             _ => interval,
         };
     }
@@ -96,12 +88,8 @@ impl Sweeper<'_> {
         self.coordinator.status().ready && !time::is_disputed()
     }
 
-    fn lag(&self) -> Duration {
-        self.lag.max(self.earlier_lag)
-    }
-
     fn report_lag(&self) {
-        self.cluster.healing.expiry.lock().backlog = self.lag().div_duration_f64(LAG_MAX);
+        self.cluster.healing.expiry.lock().backlog = self.backlog.lag().div_duration_f64(LAG_MAX);
     }
 
     /// Decides whether expired keys may wait. They may not if somebody is told of each deletion, or if `maxmemory` is set,
@@ -117,19 +105,18 @@ impl Sweeper<'_> {
     /// Decides how and how fast to delete the keys of a page that covers so many partitions.
     fn plan(&mut self, ExpiredPage { agreed, disputed, .. }: ExpiredPage, partitions: usize) -> Plan {
         let (cluster, urgency, now) = (self.cluster, self.urgency(), UnixMillis::now());
-        if urgency == Urgency::Patient {
-            self.patient_at = Some(Instant::now());
-        }
         // Keys that were left to wait are no backlog, even if waiting is no longer wanted.
-        let was_patient = self.patient_at.is_some_and(|at| at.elapsed() < PATIENT_ROUND_MAX);
+        let was_patient = urgency == Urgency::Patient || Instant::now() < self.patient_until;
         let lag = if was_patient { Urgency::Patient } else { Urgency::Timely }.lag(&agreed, now);
         let lag = lag.saturating_sub(cluster.config.sweep_interval);
         let triage = urgency.triage(&agreed, Clocks { now, spread: CLOCK_SPREAD });
-        // While the throttle hears of a lag, it takes the sweeper's rate for all that the sweeper can do.
-        let time = match self.lag().max(lag).is_zero() {
+        let time = match lag.is_zero() && !self.backlog.calls_for_hurry() {
             true => urgency.page_time(&triage, partitions, cluster.partitions.count()),
             false => Duration::ZERO,
         };
+        if urgency == Urgency::Patient {
+            self.patient_until = Instant::now() + time + PATIENT_ROUND_MAX;
+        }
         Plan { urgency, triage, disputed, lag, time }
     }
 
@@ -167,7 +154,7 @@ impl Sweeper<'_> {
             return;
         }
         let Triage { batches, mut singles, .. } = triage;
-        let (deleted_before, highest_lag) = (self.cluster.expired_keys(), self.lag().max(lag));
+        let (deleted_before, highest_lag) = (self.cluster.expired_keys(), self.backlog.lag().max(lag));
         if !batches.is_empty() {
             singles.extend(self.collect(batches, time, urgency.collections_at_once(highest_lag)).await);
         }
@@ -182,8 +169,7 @@ impl Sweeper<'_> {
 
         // More effort does not help against errors, or where the transaction log has renewed the keys.
         if self.cluster.expired_keys() - deleted_before >= attempted as u64 / 2 {
-            self.lag = self.lag.max(lag);
-            self.has_left_rows |= is_crowded;
+            self.backlog.note_page(lag, is_crowded);
             self.report_lag();
         }
     }
@@ -197,7 +183,7 @@ impl Sweeper<'_> {
             if !interval.is_zero() {
                 sleep_until(began + interval * nth).await;
             }
-            self.collect_partition(rows, clocks).await
+            if time::is_disputed() { Vec::new() } else { self.collect_partition(rows, clocks).await }
         });
         collections.buffer_unordered(at_once).concat().await
     }
