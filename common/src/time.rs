@@ -13,6 +13,10 @@ use nix::time::ClockId;
 /// Clocks that differ by more than this many milliseconds are far apart.
 pub const SKEW_MAX_MS: u64 = 5_000;
 
+/// The most by which the clocks of two frontends of one cluster may differ, in milliseconds. Each may be wrong by
+/// [`SKEW_MAX_MS`], and their reference times differ a little.
+pub const CLOCK_SPREAD_MS: u64 = 2 * SKEW_MAX_MS + 1_000;
+
 /// The clock behind [`uptime`]. Unlike the clock of `Instant`, it runs while the machine is suspended.
 #[cfg(target_os = "linux")]
 const UPTIME: ClockId = ClockId::CLOCK_BOOTTIME;

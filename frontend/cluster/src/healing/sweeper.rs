@@ -29,8 +29,7 @@ const LAG_MAX: Duration = Duration::from_secs(15);
 /// expired keys of clients that it keeps. Only a round that has succeeded and left no rows starts this interval.
 const READ_ONLY_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
-/// Two frontends may each be wrong by the tolerated skew, and their reference times are not exactly equal.
-const CLOCK_SPREAD: Duration = Duration::from_millis(2 * time::SKEW_MAX_MS + 1_000);
+const CLOCK_SPREAD: Duration = Duration::from_millis(time::CLOCK_SPREAD_MS);
 
 struct Sweeper<'a> {
     cluster: &'a Cluster,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use tercet_commands::{Event, Notice};
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::time::SKEW_MAX_MS;
+use tercet_common::time::CLOCK_SPREAD_MS;
 use tercet_common::{Content, Database, Databases, Key, PartitionId, RowId, UnixMillis};
 use tercet_coordinator::databases::role::Role;
 use tercet_coordinator::transaction::Intent;
@@ -23,9 +23,6 @@ const COPY_PAUSE_FACTOR: u32 = 4;
 const PAGE_KEYS: usize = 2_000;
 /// The most expired keys that one transaction deletes. The transactions for one listed page run concurrently.
 const DELETED_AT_ONCE: usize = 250;
-/// The most by which the clocks of two frontends of the source may differ, in milliseconds. Each may be wrong by
-/// the tolerated skew, and their reference times differ a little.
-const CLOCK_SPREAD_MS: i64 = 2 * SKEW_MAX_MS.cast_signed() + 1_000;
 /// How long, in milliseconds, expired keys may wait for their deletion at a second site before they count as a
 /// backlog.
 const OVERDUE_MAX_MS: i64 = 60_000;
@@ -89,7 +86,8 @@ impl Site {
         if mutants::on(Mutant::ExpireAheadOfSource) {
             return Some(Horizon { time: UnixMillis::now(), is_of_copy });
         }
-        (horizon_ms > 0).then(|| Horizon { time: UnixMillis(horizon_ms - CLOCK_SPREAD_MS), is_of_copy })
+        (horizon_ms > 0)
+            .then(|| Horizon { time: UnixMillis(horizon_ms - CLOCK_SPREAD_MS.cast_signed()), is_of_copy })
     }
 
     /// Goes once through all keys that may expire, and returns how many it has deleted.
