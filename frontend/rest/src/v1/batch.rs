@@ -52,16 +52,16 @@ struct BatchOperation {
     key: Text,
     /// Required for `put`.
     value: Option<AnyValue>,
-    /// For `put`; `string` by default.
+    /// The type of the value for `put`; `string` by default.
     r#type: Option<Type>,
-    /// For `put` of a string.
+    /// The `Content-Type` to store with a string, for `put`.
     content_type: Option<String>,
     /// For `put`: seconds until the key expires.
     #[schema(minimum = 1, maximum = 10_000_000_000_i64)]
     ttl: Option<i64>,
-    /// As the header `If-Match`.
+    /// A condition that works like the header `If-Match`.
     if_match: Option<String>,
-    /// As the header `If-None-Match`.
+    /// A condition that works like the header `If-None-Match`.
     if_none_match: Option<String>,
 }
 
@@ -88,7 +88,7 @@ struct BatchResult {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Document, required = false)]
     document: Option<Box<RawValue>>,
-    /// Of the value that `put` has stored.
+    /// The ETag of the value that `put` has stored.
     #[serde(skip_serializing_if = "Option::is_none")]
     etag: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]

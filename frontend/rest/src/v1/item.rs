@@ -59,7 +59,7 @@ pub(super) struct Document<'a> {
     /// The `Content-Type` that a string was stored with.
     #[serde(skip_serializing_if = "Option::is_none")]
     content_type: Option<&'a str>,
-    /// For `If-Match`, quotes included.
+    /// The value's ETag for `If-Match`, quotes included.
     #[serde(skip_serializing_if = "Option::is_none")]
     etag: Option<String>,
     /// When the key expires, in milliseconds since 1970.

@@ -37,7 +37,7 @@ struct ListQuery {
 #[derive(Serialize, ToSchema)]
 struct KeyPage<'a> {
     keys: Vec<Document<'a>>,
-    /// For the next page; null after the last one. A page that is not the last may be empty.
+    /// The cursor for the next page; null after the last one. A page that is not the last may be empty.
     cursor: Option<String>,
 }
 

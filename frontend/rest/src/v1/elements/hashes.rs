@@ -17,7 +17,7 @@ use crate::v1::value::Pairs;
 struct FieldPage {
     #[schema(value_type = BTreeMap<String, Text>)]
     fields: Pairs<Text>,
-    /// For the next page; null after the last one.
+    /// The cursor for the next page; null after the last one.
     cursor: Option<String>,
 }
 

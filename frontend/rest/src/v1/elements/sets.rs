@@ -14,7 +14,7 @@ use crate::problem::Problem;
 #[derive(Serialize, ToSchema)]
 struct MemberPage {
     members: Vec<Text>,
-    /// For the next page; null after the last one.
+    /// The cursor for the next page; null after the last one.
     cursor: Option<String>,
 }
 
