@@ -37,7 +37,7 @@ pub fn allocated(bytes: usize) -> usize {
 }
 
 struct Entry<K, V> {
-    print: u32,
+    fingerprint: u32,
     /// Whether the entry was used since the eviction hand last passed it.
     used: bool,
     key: K,
@@ -48,7 +48,7 @@ struct Entry<K, V> {
 /// entries.
 #[derive(Clone, Copy)]
 struct Place {
-    print: u32,
+    fingerprint: u32,
     at: u32,
 }
 
@@ -87,7 +87,7 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
 
     /// Returns the key's value, and marks the entry as used, which delays its eviction.
     pub fn get(&mut self, key: &K) -> Option<&V> {
-        let at = self.find(self.print(key), key)?;
+        let at = self.find(self.fingerprint(key), key)?;
         let entry = self.entries.get_mut(at)?;
         entry.used = true;
         Some(&entry.value)
@@ -95,7 +95,7 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
 
     /// Returns the key's value without marking the entry as used, so the order of eviction is unaffected.
     pub fn peek(&self, key: &K) -> Option<&V> {
-        let at = self.find(self.print(key), key)?;
+        let at = self.find(self.fingerprint(key), key)?;
         self.entries.get(at).map(|entry| &entry.value)
     }
 
@@ -108,9 +108,11 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
     {
         // One loop for each step: the shorter a loop is, the more of its reads overlap.
         let likely = |key: &K| {
-            let print = self.print(key);
-            let table = &self.places[table_of(print)];
-            table.find(spread(print), |place| place.print == print).map(|place| place.at as usize)
+            let fingerprint = self.fingerprint(key);
+            let table = &self.places[table_of(fingerprint)];
+            table
+                .find(spread(fingerprint), |place| place.fingerprint == fingerprint)
+                .map(|place| place.at as usize)
         };
         let places: Vec<usize> = keys.filter_map(likely).collect();
         let entries: Vec<&Entry<K, V>> = places.into_iter().filter_map(|at| self.entries.get(at)).collect();
@@ -132,8 +134,8 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
     /// Inserts a value like [`Self::insert`], unless the key already has a value for which `yields` returns false.
     /// That value then stays.
     pub fn insert_over(&mut self, key: K, value: V, yields: impl FnOnce(&V) -> bool) {
-        let print = self.print(&key);
-        let found = self.find(print, &key);
+        let fingerprint = self.fingerprint(&key);
+        let found = self.find(fingerprint, &key);
         if found.and_then(|at| self.entries.get(at)).is_some_and(|entry| !yields(&entry.value)) {
             return;
         }
@@ -144,21 +146,22 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
             return;
         }
         self.bytes += weight(&value);
-        let entry = Entry { print, used: found.is_some(), key, value };
+        let entry = Entry { fingerprint, used: found.is_some(), key, value };
         if let Some(at) = found {
             let old = self.entries.get_mut(at).map(|held| std::mem::replace(held, entry));
             self.bytes -= old.map_or(0, |old| weight(&old.value));
         } else {
-            let place = Place { print, at: self.entries.insert(entry) as u32 };
-            self.places[table_of(print)].insert_unique(spread(print), place, |place| spread(place.print));
+            let place = Place { fingerprint, at: self.entries.insert(entry) as u32 };
+            self.places[table_of(fingerprint)]
+                .insert_unique(spread(fingerprint), place, |place| spread(place.fingerprint));
         }
         while self.bytes > self.bytes_max {
-            self.turn_out();
+            self.evict_one();
         }
     }
 
     pub fn remove(&mut self, key: &K) {
-        if let Some(at) = self.find(self.print(key), key) {
+        if let Some(at) = self.find(self.fingerprint(key), key) {
             self.take(at);
         }
     }
@@ -170,7 +173,7 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
             if self.bytes <= bytes_max {
                 break;
             }
-            self.turn_out();
+            self.evict_one();
         }
         self.bytes_max = bytes_max.max(self.bytes);
     }
@@ -188,28 +191,29 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
         self.len() == 0
     }
 
-    fn print(&self, key: &K) -> u32 {
+    fn fingerprint(&self, key: &K) -> u32 {
         self.hasher.hash_one(key) as u32
     }
 
-    fn find(&self, print: u32, key: &K) -> Option<usize> {
+    fn find(&self, fingerprint: u32, key: &K) -> Option<usize> {
         let is_it = |place: &Place| {
-            place.print == print && self.entries.get(place.at as usize).is_some_and(|entry| entry.key == *key)
+            place.fingerprint == fingerprint
+                && self.entries.get(place.at as usize).is_some_and(|entry| entry.key == *key)
         };
-        self.places[table_of(print)].find(spread(print), is_it).map(|place| place.at as usize)
+        self.places[table_of(fingerprint)].find(spread(fingerprint), is_it).map(|place| place.at as usize)
     }
 
     fn take(&mut self, at: usize) {
         let Some(entry) = self.entries.remove(at) else { return };
         self.bytes -= weight(&entry.value);
-        let table = &mut self.places[table_of(entry.print)];
-        if let Ok(place) = table.find_entry(spread(entry.print), |place| place.at as usize == at) {
+        let table = &mut self.places[table_of(entry.fingerprint)];
+        if let Ok(place) = table.find_entry(spread(entry.fingerprint), |place| place.at as usize == at) {
             place.remove();
         }
     }
 
     /// Evicts an entry that has not been used recently.
-    fn turn_out(&mut self) {
+    fn evict_one(&mut self) {
         let mut looks = 0;
         let chosen = self.entries.choose(|entry| {
             looks += 1;
@@ -219,16 +223,16 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
     }
 }
 
-/// Returns the index of the hash table that holds a key with the hash `print`. It uses the highest bits, because
+/// Returns the index of the hash table that holds a key with this `fingerprint`. It uses the highest bits, because
 /// the lowest ones choose the place within the table.
-fn table_of(print: u32) -> usize {
-    (print >> (u32::BITS - TABLES.ilog2())) as usize
+fn table_of(fingerprint: u32) -> usize {
+    (fingerprint >> (u32::BITS - TABLES.ilog2())) as usize
 }
 
 /// Spreads a key's 32-bit hash over 64 bits. A hash table needs that, because it takes a key's place from the
 /// lowest bits and tells keys apart by the highest.
-fn spread(print: u32) -> u64 {
-    u64::from(print).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+fn spread(fingerprint: u32) -> u64 {
+    u64::from(fingerprint).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
 fn weight(value: &impl Footprint) -> usize {

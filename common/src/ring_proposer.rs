@@ -249,7 +249,7 @@ impl Proposer {
     /// proposed if a worker may have been asked to vote for it.
     pub fn withdraw(&mut self, config: &Arc<RingConfig>) {
         let withdrawn = self.proposal.take_if(|p| p.config == *config && !p.offered);
-        if withdrawn.is_some() && self.decided.is_some() && !self.has_business() {
+        if withdrawn.is_some() && self.decided.is_some() && !self.has_pending_proposal() {
             self.attempt = None;
         }
     }
@@ -293,7 +293,7 @@ impl Proposer {
 
     /// Whether no round of Paxos is running, nothing is proposed, and no unfinished vote is left to complete.
     pub fn is_idle(&self) -> bool {
-        self.attempt.is_none() && !self.has_business()
+        self.attempt.is_none() && !self.has_pending_proposal()
     }
 
     /// Returns the time at which to call [`Proposer::tick`] even if no worker answers, because a backoff or the grace
@@ -304,7 +304,7 @@ impl Proposer {
         }
         let bootstrap = self.blank_since.filter(|_| self.decided.is_none());
         let bootstrap = bootstrap.map(|since| (since + self.grace).max(self.not_before));
-        let proposal = self.has_business().then_some(self.not_before);
+        let proposal = self.has_pending_proposal().then_some(self.not_before);
         bootstrap.into_iter().chain(proposal).min()
     }
 
@@ -394,7 +394,7 @@ impl Proposer {
     }
 
     /// Whether there is a proposal, or an unfinished vote to complete.
-    fn has_business(&self) -> bool {
+    fn has_pending_proposal(&self) -> bool {
         let next = self.next();
         let proposed = self.proposal.as_ref().is_some_and(|proposal| proposal.config.epoch == next);
         match &self.decided {
@@ -413,7 +413,7 @@ impl Proposer {
 
     fn begin(&mut self, now: Duration) {
         let electors = match &self.decided {
-            Some(base) => self.has_business().then(|| base.clone()),
+            Some(base) => self.has_pending_proposal().then(|| base.clone()),
             None => self.begun_first().cloned().or_else(|| self.bootstrap(now)).map(Electorate::of),
         };
         if now >= self.not_before

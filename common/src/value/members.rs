@@ -83,9 +83,9 @@ impl<const LISTED: usize> Members<LISTED> {
     }
 
     fn sorted<'a>(records: impl Iterator<Item = Record<'a>>) -> Self {
-        let members = net(records.map(|(name, data)| ((print(name), name), data)).collect());
+        let members = net(records.map(|(name, data)| ((name_hash(name), name), data)).collect());
         Self {
-            tree: members.map(|((print, name), data)| (numbered(print, name), data)).collect(),
+            tree: members.map(|((hash, name), data)| (numbered(hash, name), data)).collect(),
             is_sorted: true,
         }
     }
@@ -105,7 +105,7 @@ impl<const LISTED: usize> Members<LISTED> {
 
     fn search(&self, name: &[u8]) -> (usize, Option<Item>) {
         if self.is_sorted {
-            return self.tree.search(&numbered(print(name), name));
+            return self.tree.search(&numbered(name_hash(name), name));
         }
         let found = self.tree.find(0..self.len(), |key, _| split_number(key).1 == name);
         found.map_or((self.len(), None), |(rank, item)| (rank, Some(item)))
@@ -114,7 +114,7 @@ impl<const LISTED: usize> Members<LISTED> {
     /// Loads the pages for the members with these names together, as [`Tree::prefetch`] does. Returns whether all were
     /// reached, and `false` for members in insertion order.
     pub(super) fn prefetch(&self, names: impl IntoIterator<Item = impl AsRef<[u8]>>) -> bool {
-        let keys = names.into_iter().map(|name| numbered(print(name.as_ref()), name.as_ref()));
+        let keys = names.into_iter().map(|name| numbered(name_hash(name.as_ref()), name.as_ref()));
         self.is_sorted && self.tree.prefetch(keys)
     }
 
@@ -128,7 +128,7 @@ impl<const LISTED: usize> Members<LISTED> {
         match &old {
             Some(old) if old.data() == data => {}
             Some(old) => self.tree.replace_at(rank, old.key(), data),
-            None if self.is_sorted => self.tree.insert_at(rank, &numbered(print(name), name), data),
+            None if self.is_sorted => self.tree.insert_at(rank, &numbered(name_hash(name), name), data),
             None => {
                 let number = self.tree.last().map_or(0, |last| split_number(last.key()).0.wrapping_add(1));
                 self.tree.insert_at(rank, &numbered(number, name), data);
@@ -179,15 +179,15 @@ impl<const LISTED: usize> Members<LISTED> {
             let rest = self.tree.range(self.tree.partition_point(|key| place(key) < cursor)..self.len());
             return Some(page(rest.map(|item| (place(item.key()), item)), count));
         }
-        let all = self.tree.iter().map(|item| (cursor_of(print(split_number(item.key()).1)), item));
+        let all = self.tree.iter().map(|item| (cursor_of(name_hash(split_number(item.key()).1)), item));
         let mut rest: Vec<_> = all.filter(|(place, _)| *place >= cursor).collect();
         rest.sort_by_key(|(place, _)| *place);
         Some(page(rest, count))
     }
 }
 
-fn cursor_of(print: u64) -> u64 {
-    print >> (HASH_BITS - CURSOR_BITS)
+fn cursor_of(hash: u64) -> u64 {
+    hash >> (HASH_BITS - CURSOR_BITS)
 }
 
 /// Takes a page of about `count` members from pairs of cursor and member, whose cursors ascend, and returns it with the
@@ -214,10 +214,10 @@ impl<const LISTED: usize> PartialEq for Members<LISTED> {
 
 /// Hashes a member's name to [`HASH_BITS`] bits, by FNV-1a with a final mix. Stored pages are sorted by this hash, so
 /// it must never change. Names that are made to collide are sorted among themselves.
-fn print(name: &[u8]) -> u64 {
-    let fold = |print: u64, byte: &u8| (print ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
-    let print = name.iter().fold(0xcbf2_9ce4_8422_2325, fold);
-    ((print ^ print >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93) >> 1).max(1)
+fn name_hash(name: &[u8]) -> u64 {
+    let fold = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
+    let hash = name.iter().fold(0xcbf2_9ce4_8422_2325, fold);
+    ((hash ^ hash >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93) >> 1).max(1)
 }
 
 #[cfg(test)]
@@ -305,13 +305,13 @@ mod tests {
         let mut members = Members::default();
         (0..300).for_each(|n| drop(members.insert(n.to_string().as_bytes(), &[])));
         for item in members.tree.iter() {
-            assert_eq!(scan(&members, print(&name_of(&item)), 1).0[0].key(), item.key());
+            assert_eq!(scan(&members, name_hash(&name_of(&item)), 1).0[0].key(), item.key());
         }
     }
 
     #[test]
     fn members_with_one_cursor_are_on_one_page() {
-        let tree = [1, 2, 3, 1 << 32].into_iter().map(|print| (numbered(print, b"m"), [])).collect();
+        let tree = [1, 2, 3, 1 << 32].into_iter().map(|hash| (numbered(hash, b"m"), [])).collect();
         let (page, next) = scan(&Members { tree, is_sorted: true }, 0, 1);
         assert_eq!((page.len(), next), (3, 1));
     }

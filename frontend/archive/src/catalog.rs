@@ -14,7 +14,7 @@ use futures_util::future::try_join_all;
 use tercet_common::UnixMillis;
 use tokio::time::{Instant, sleep};
 
-use crate::objects::{self, Base, OWNER, Owner, RunId, SHARDED_FORMAT, TrackId, UNSHARDED_FORMAT};
+use crate::objects::{self, ArchiveIdentity, Base, OWNER, RunId, SHARDED_FORMAT, TrackId, UNSHARDED_FORMAT};
 use crate::store::Store;
 use crate::track::{CLOCK_STEP_MAX_MS, Overlap, Run, Span, Track};
 
@@ -108,8 +108,9 @@ impl Period {
 
 impl Catalog {
     pub async fn read(store: &Store) -> anyhow::Result<Self> {
-        let owner = store.get(OWNER).await?.and_then(|bytes| objects::decode::<Owner>(OWNER, &bytes).ok());
-        let id = owner.map(Owner::known_id).transpose()?;
+        let owner =
+            store.get(OWNER).await?.and_then(|bytes| objects::decode::<ArchiveIdentity>(OWNER, &bytes).ok());
+        let id = owner.map(ArchiveIdentity::known_id).transpose()?;
         let mut periods = Vec::<Period>::new();
         for mut period in Period::read_all(store).await? {
             if let Some(previous) = periods.last_mut() {

@@ -49,7 +49,7 @@ impl EventKind {
 /// Turns the archive's records into the history of one key, and follows the key's database through swaps and
 /// flushes. Records with the same time are evaluated together, because the records of a transaction have no
 /// order.
-struct Follower<'a> {
+struct KeyHistory<'a> {
     key: &'a Key,
     /// The three hidden keys whose changes affect whole databases: the table of database numbers, the list of
     /// retired databases, and the marker of a flush that deletes keys one by one.
@@ -63,7 +63,7 @@ struct Follower<'a> {
     tell: &'a mut dyn FnMut(Event),
 }
 
-impl Follower<'_> {
+impl KeyHistory<'_> {
     fn visit(&mut self, record: Record) -> anyhow::Result<()> {
         if self.pending.first().is_some_and(|first| first.time_ms != record.time_ms) {
             self.settle()?;
@@ -156,7 +156,7 @@ impl Catalog {
         progress: &dyn Fn(u64),
         tell: &mut dyn FnMut(Event),
     ) -> anyhow::Result<()> {
-        let mut follower = Follower {
+        let mut key_history = KeyHistory {
             key,
             layout: layout(Names::UNSHARDED),
             stored: key.database().get().into(),
@@ -173,14 +173,14 @@ impl Catalog {
                     .iter()
                     .find_map(|run| Some((run, run.bases.iter().find(|base| run.has_parts(base))?)))
             {
-                follower
+                key_history
                     .renumber(first, base, progress)
                     .await
                     .map_err(|error| anyhow!(first.id.locate(error)))?;
             }
             for track in period.tracks.iter().filter(|track| track.id.names().partitions.has(key.partition()))
             {
-                follower.follow(track, progress).await.map_err(|error| anyhow!(track.id.locate(error)))?;
+                key_history.follow(track, progress).await.map_err(|error| anyhow!(track.id.locate(error)))?;
             }
         }
         Ok(())

@@ -1,5 +1,5 @@
 //! Defines the names of an archive's objects, and the *documents* among them: the small JSON objects that
-//! identify the archive ([`Owner`]), record a run's progress ([`Head`]) or describe a base backup ([`Base`]).
+//! identify the archive ([`ArchiveIdentity`]), record a run's progress ([`Head`]) or describe a base backup ([`Base`]).
 
 use std::fmt;
 use std::path::Path;
@@ -28,13 +28,13 @@ pub(crate) const OWNER: &str = "archive";
 pub(crate) const OBJECT_BYTES: usize = 8 * 1024 * 1024;
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct Owner {
+pub(crate) struct ArchiveIdentity {
     pub(crate) format: u32,
     /// The archive's random id. The cluster draws it, and keeps it with its data.
     pub(crate) id: u64,
 }
 
-impl Owner {
+impl ArchiveIdentity {
     /// Returns the archive's id, or an error if the archive has a format that this release does not
     /// know.
     pub(crate) fn known_id(self) -> anyhow::Result<u64> {

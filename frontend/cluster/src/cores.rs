@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use tercet_common::{Key, PartitionId, UnixMillis};
 use tercet_coordinator::databases::numbering::{Layout, NO_EXPIRY};
 use tercet_core::{CallId, Completion, Core, Counts, Ended, Outgoing, SideEffects, WorkerIx};
-use tercet_links::link::Company;
+use tercet_links::link::MoreRequests;
 use tercet_os::fail_stop::or_abort;
 
 use super::{Cluster, Formed};
@@ -22,12 +22,12 @@ pub(super) struct Unflushed {
 }
 
 impl Unflushed {
-    pub(super) fn flush(self, formed: &Formed, company: Company) {
+    pub(super) fn flush(self, formed: &Formed, more_requests: MoreRequests) {
         if self.workers != 0 {
             let now = Instant::now();
             formed.roster.with_links(|peers| {
                 for peer in peers.iter().filter(|peer| self.workers & (1 << (peer.ix % 64)) != 0) {
-                    peer.link.flush(company, now);
+                    peer.link.flush(more_requests, now);
                 }
             });
         }
@@ -99,7 +99,7 @@ impl Cluster {
         let mut unflushed = Unflushed::default();
         let result = self.feed(formed, cell, &mut unflushed, event);
         let is_alone = self.in_flight.load(Ordering::Relaxed) <= 1;
-        unflushed.flush(formed, if is_alone { Company::Unlikely } else { Company::Likely });
+        unflushed.flush(formed, if is_alone { MoreRequests::Unlikely } else { MoreRequests::Likely });
         result
     }
 

@@ -8,7 +8,7 @@ use tercet_common::{Ballot, Key, PartitionId, ReplicaReply, ReplicaRequest, Vect
 use tercet_coordinator::api::{Busy, Op, OpError};
 use tercet_core::WorkerIx;
 use tercet_core::transactions::{Event, tap};
-use tercet_links::link::{Company, Link};
+use tercet_links::link::{Link, MoreRequests};
 use tercet_proto::v1::replica_client::ReplicaClient;
 use tokio::sync::oneshot;
 use tonic::transport::Channel;
@@ -33,7 +33,7 @@ impl Cluster {
         let forgotten = GiveUp { asks: &self.asks, id };
         let now = Instant::now();
         link.push(id, request, false, now).ok()?;
-        link.flush(Company::Likely, now);
+        link.flush(MoreRequests::Likely, now);
         let reply = tokio::time::timeout(timeout, reply).await;
         drop(forgotten);
         reply.ok()?.ok()

@@ -5,7 +5,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use tercet_core::Core;
-use tercet_links::link::Company;
+use tercet_links::link::MoreRequests;
 use tokio::sync::Notify;
 
 use super::cores::Unflushed;
@@ -68,7 +68,7 @@ impl Cluster {
                 // Reads that miss the cache need no round.
                 cells(new).for_each(|cell| _ = self.feed(formed, cell, &mut unflushed, Core::look_up));
             }
-            unflushed.flush(formed, Company::Unlikely);
+            unflushed.flush(formed, MoreRequests::Unlikely);
         }
     }
 }

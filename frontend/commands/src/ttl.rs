@@ -99,7 +99,7 @@ pub fn invalid_expire_time(command: &str) -> CommandError {
 /// The options that SET and GETEX share. At most one kind may be given.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TtlOption {
-    Unsaid,
+    Unset,
     /// KEEPTTL, which keeps the key's expiry. Only SET has this option.
     Keep,
     /// PERSIST, which removes the key's expiry. Only GETEX has this option.
@@ -128,7 +128,7 @@ impl TtlOption {
         if !args.take_keyword(word) {
             return Ok(false);
         }
-        if *self != Self::Unsaid && *self != option {
+        if *self != Self::Unset && *self != option {
             return Err(CommandError::SYNTAX);
         }
         *self = option;
@@ -141,7 +141,7 @@ impl TtlOption {
             return Ok(false);
         };
         let free = match self {
-            Self::Unsaid => true,
+            Self::Unset => true,
             Self::Until { unit: earlier, base: from, .. } => (*earlier, *from) == (unit, base),
             Self::Keep | Self::Persist => false,
         };
@@ -158,7 +158,7 @@ impl TtlOption {
             Self::Until { unit, base, number } => {
                 Deadline::parse(number, *unit, *base, command, clock).map(Some)
             }
-            Self::Unsaid | Self::Keep | Self::Persist => Ok(None),
+            Self::Unset | Self::Keep | Self::Persist => Ok(None),
         }
     }
 }

@@ -16,7 +16,7 @@ const VALUE_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 /// The optional features that a Redis follower can load beyond the types of Redis 7.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct Abilities {
+pub struct FollowerFeatures {
     /// Whether the follower supports expiring hash fields in the form of Redis 7.4. Valkey has the
     /// same commands, but another form in files.
     pub field_expiry: bool,
@@ -48,7 +48,7 @@ impl fmt::Display for Omission {
     }
 }
 
-impl Abilities {
+impl FollowerFeatures {
     /// Returns the RDB version for the header of the follower's snapshot: that of Redis 7.4 if the follower
     /// has expiring hash fields, and otherwise that of 7.0.
     pub fn rdb_version(self) -> u16 {
@@ -71,7 +71,7 @@ impl Abilities {
     pub(crate) fn reduce(self, value: &Value) -> (Cow<'_, Value>, Option<Omission>) {
         let (reduced, omission) = match value {
             Value::Hash(hash) if !self.field_expiry && hash.next_expiry().is_some() => {
-                (lasting_hash(hash), Omission::FieldExpiry)
+                (without_field_expiry(hash), Omission::FieldExpiry)
             }
             Value::Stream(stream) if stream.groups().any(|group| stream.nacked_count(group.number) > 0) => {
                 (plain_stream(stream), Omission::NackedEntries)
@@ -85,7 +85,7 @@ impl Abilities {
     }
 }
 
-fn lasting_hash(hash: &Hash) -> Value {
+fn without_field_expiry(hash: &Hash) -> Value {
     let mut lasting = Hash::default();
     for (name, field) in hash.iter(BEFORE_ALL) {
         lasting.insert(name, Field { expires_at: None, ..field }, BEFORE_ALL);

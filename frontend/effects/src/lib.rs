@@ -21,7 +21,7 @@ use tercet_commands::{Entry, rdb};
 use tercet_common::value::Touched;
 use tercet_common::{UnixMillis, Value};
 
-pub use self::abilities::{Abilities, Omission};
+pub use self::abilities::{FollowerFeatures, Omission};
 use self::target::Target;
 pub use self::target::push_command;
 
@@ -35,7 +35,12 @@ struct Inexpressible;
 /// Appends to `out` the commands that give `key` the value and expiry of `entry`, whatever it held. The key
 /// is removed instead if the follower cannot hold the value. Returns the kind of data that had to be left
 /// out, if any.
-pub fn push_whole(out: &mut Vec<u8>, key: &[u8], entry: &Entry, abilities: Abilities) -> Option<Omission> {
+pub fn push_whole(
+    out: &mut Vec<u8>,
+    key: &[u8],
+    entry: &Entry,
+    abilities: FollowerFeatures,
+) -> Option<Omission> {
     let to = &mut Target::new(out, key);
     if let Some(omission) = abilities.missing_type(&entry.value) {
         to.unlink();
@@ -80,7 +85,7 @@ pub fn push_edit(
     before: &Entry,
     after: &Entry,
     edits: &[u8],
-    abilities: Abilities,
+    abilities: FollowerFeatures,
 ) -> Option<Omission> {
     let start = out.len();
     let Ok(omission) = edit(&mut Target::new(out, key), &before.value, &after.value, edits, abilities) else {
@@ -100,7 +105,7 @@ fn edit(
     before: &Value,
     after: &Value,
     edits: &[u8],
-    abilities: Abilities,
+    abilities: FollowerFeatures,
 ) -> Result<Option<Omission>, Inexpressible> {
     if abilities.missing_type(before).or(abilities.missing_type(after)).is_some()
         || before.data_type() != after.data_type()
@@ -122,9 +127,14 @@ fn edit(
     Ok(None)
 }
 
-/// Appends a key to an RDB file of [`Abilities::rdb_version`], unless the follower cannot hold its value.
+/// Appends a key to an RDB file of [`FollowerFeatures::rdb_version`], unless the follower cannot hold its value.
 /// Returns the kind of data that had to be left out, if any.
-pub fn push_to_file(out: &mut Vec<u8>, key: &[u8], entry: &Entry, abilities: Abilities) -> Option<Omission> {
+pub fn push_to_file(
+    out: &mut Vec<u8>,
+    key: &[u8],
+    entry: &Entry,
+    abilities: FollowerFeatures,
+) -> Option<Omission> {
     abilities.missing_type(&entry.value).or_else(|| {
         let (value, omission) = abilities.reduce(&entry.value);
         let version = rdb::file::push_key(out, key, &value, entry.expires_at);

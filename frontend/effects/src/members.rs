@@ -5,7 +5,7 @@ use bytes::Bytes;
 use tercet_common::value::{Field, Hash, Score, Set, SortedSet, Touched};
 
 use crate::target::{Target, word};
-use crate::{Abilities, BEFORE_ALL, Omission};
+use crate::{BEFORE_ALL, FollowerFeatures, Omission};
 
 /// The latest Unix time, in milliseconds, that HPEXPIREAT accepts in every version of Redis. It lies in the
 /// year 4199.
@@ -15,7 +15,7 @@ pub(crate) fn edit_hash(
     to: &mut Target<'_>,
     after: &Hash,
     touched: &Touched<'_>,
-    abilities: Abilities,
+    abilities: FollowerFeatures,
 ) -> Option<Omission> {
     let (mut put, removed) =
         look_up(touched, |names| after.prefetch(names), |name| after.get(name, BEFORE_ALL));

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tercet_common::value::Damaged;
 use tercet_common::{Content, Database, Databases, Key};
 use tercet_core::transactions::names;
-use tercet_effects::{Abilities, Omission, push_command, push_edit, push_expiry, push_whole};
+use tercet_effects::{FollowerFeatures, Omission, push_command, push_edit, push_expiry, push_whole};
 use tercet_hub::changes::ChangeStep;
 use tercet_runner::rows::entry_of;
 
@@ -17,7 +17,7 @@ pub(crate) const CHUNK_BYTES: usize = 512 * 1024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
     /// Commands with the effects of each transaction, between MULTI and EXEC.
-    Redis(Abilities),
+    Redis(FollowerFeatures),
     /// `APPLY` with the [steps](crate::wire) of whole transactions, which hold every type exactly. It is for
     /// importers and second sites of release 0.5. Later ones read [the spool](crate::spool).
     Tercet,
@@ -88,7 +88,7 @@ impl Chunk<'_> {
 
     /// Appends a transaction's steps as Redis commands in a MULTI block. The block is needed even for one step, which
     /// may take several commands.
-    fn push_transaction(&mut self, steps: &[ChangeStep], abilities: Abilities) -> Result<(), Damaged> {
+    fn push_transaction(&mut self, steps: &[ChangeStep], abilities: FollowerFeatures) -> Result<(), Damaged> {
         self.push(&[b"MULTI"]);
         for step in steps {
             match step {

@@ -87,7 +87,7 @@ impl SnapshotEncoder {
                 Some((_, number)) => number + 1,
                 None => 0,
             };
-            let page = patiently(|| coordinator.snapshot_page(id, number)).await?;
+            let page = retry_through_outage(|| coordinator.snapshot_page(id, number)).await?;
             (self.page, self.place) = (Some((page, number)), Place::default());
         };
         let (format, place) = (&self.format, self.place);
@@ -95,7 +95,7 @@ impl SnapshotEncoder {
             let (coordinator, format, page) = (coordinator.clone(), format.clone(), page.clone());
             async move { Ok(with_pages(move || encode(&coordinator, &format, &page, place)).await?) }
         };
-        let (chunk, next) = patiently(attempt).await??;
+        let (chunk, next) = retry_through_outage(attempt).await??;
         self.place = next;
         Ok(Some(chunk))
     }
@@ -103,7 +103,7 @@ impl SnapshotEncoder {
 
 /// Repeats `attempt` while it fails with an operation error, for up to `SILENCE_MAX`. This outlasts a short outage,
 /// which is worthwhile because a new snapshot may take long.
-async fn patiently<T, F: Future<Output = Result<T, SnapshotError>>>(
+async fn retry_through_outage<T, F: Future<Output = Result<T, SnapshotError>>>(
     attempt: impl Fn() -> F,
 ) -> Result<T, SnapshotError> {
     let began = Instant::now();

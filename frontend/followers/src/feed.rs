@@ -112,9 +112,9 @@ impl Follower {
 }
 
 /// The sending end of the channel whose bytes are written to a follower's connection.
-pub(crate) struct Out(pub(crate) mpsc::Sender<Vec<u8>>);
+pub(crate) struct FollowerSender(pub(crate) mpsc::Sender<Vec<u8>>);
 
-impl Out {
+impl FollowerSender {
     /// Waits until the connection has ended.
     pub(crate) async fn closed(&self) {
         self.0.closed().await;
@@ -144,7 +144,7 @@ pub(crate) async fn run(
     continued: Option<(Arc<Channel>, Position)>,
     out: mpsc::Sender<Vec<u8>>,
 ) {
-    let (out, name) = (Out(out), follower.status().name());
+    let (out, name) = (FollowerSender(out), follower.status().name());
     tracing::info!(follower = name, needs_snapshot = continued.is_none(), "a follower has connected");
     let cause = tokio::select! {
         biased;
@@ -163,7 +163,7 @@ async fn feed(
     stream: &Arc<Stream>,
     follower: &Follower,
     continued: Option<(Arc<Channel>, Position)>,
-    out: &Out,
+    out: &FollowerSender,
 ) -> Result<Infallible, Stop> {
     let mut acknowledged = follower.acknowledged.subscribe();
     let (channel, from, snapshot) = match continued {
@@ -215,7 +215,7 @@ async fn feed(
 async fn send_backlog(
     mut backlog: watch::Receiver<Backlog>,
     mut from: Position,
-    out: &Out,
+    out: &FollowerSender,
 ) -> Result<Infallible, Stop> {
     loop {
         let bytes = backlog.borrow_and_update().read(&from).ok_or(Stop::Behind)?;

@@ -26,7 +26,7 @@ mod tests;
 mod wire;
 
 pub use tercet_archive::shipper::Shipper;
-pub use tercet_effects::Abilities;
+pub use tercet_effects::FollowerFeatures;
 
 pub use self::backlog::Position;
 pub use self::dialect::Dialect;

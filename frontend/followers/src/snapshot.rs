@@ -17,7 +17,7 @@ use tokio::time::sleep;
 use crate::backlog::{Moment, Position};
 use crate::dialect::{CHUNK_BYTES, Dialect, command};
 use crate::encoder::{Format, OpenSnapshot, SnapshotEncoder};
-use crate::feed::{Out, Stop};
+use crate::feed::{FollowerSender, Stop};
 use crate::rdb::{MarkedFile, RdbFile, TemporaryFile};
 use crate::site::identity;
 use crate::stream::{Channel, Stream};
@@ -76,7 +76,11 @@ impl Snapshot {
     }
 
     /// Sends the snapshot. An RDB file is preceded by its length if there is a `temporary` file to make it in.
-    pub(crate) async fn send(mut self, out: &Out, temporary: Option<TemporaryFile>) -> Result<(), Stop> {
+    pub(crate) async fn send(
+        mut self,
+        out: &FollowerSender,
+        temporary: Option<TemporaryFile>,
+    ) -> Result<(), Stop> {
         let Dialect::Redis(abilities) = self.channel.dialect else { return self.send_steps(out).await };
         let libraries = match self.functions.inline_data() {
             [] => Vec::new(),
@@ -97,7 +101,7 @@ impl Snapshot {
         mut self,
         (mut file, head): (RdbFile, Vec<u8>),
         mut temporary: TemporaryFile,
-        out: &Out,
+        out: &FollowerSender,
     ) -> Result<(), Stop> {
         let make = async {
             temporary.append(head).await?;
@@ -120,7 +124,7 @@ impl Snapshot {
         Ok(())
     }
 
-    async fn send_steps(&mut self, out: &Out) -> Result<(), Stop> {
+    async fn send_steps(&mut self, out: &FollowerSender) -> Result<(), Stop> {
         let coordinator = &self.coordinator;
         out.send(command(&[
             b"BEGIN",
@@ -141,7 +145,11 @@ impl Snapshot {
         out.send(command(&[b"FINISH", &last])).await
     }
 
-    async fn send_keys(&mut self, out: &Out, mut frame: impl FnMut(Vec<u8>) -> Vec<u8>) -> Result<(), Stop> {
+    async fn send_keys(
+        &mut self,
+        out: &FollowerSender,
+        mut frame: impl FnMut(Vec<u8>) -> Vec<u8>,
+    ) -> Result<(), Stop> {
         while let Some(chunk) = self.keys.next_chunk().await? {
             out.send(frame(chunk.bytes)).await?;
         }
@@ -151,7 +159,7 @@ impl Snapshot {
 
 /// Sends the follower empty lines until its connection ends, as Redis does while it makes a file, so that the
 /// follower does not give up.
-async fn keep_alive(out: &Out) -> Stop {
+async fn keep_alive(out: &FollowerSender) -> Stop {
     loop {
         sleep(KEEP_ALIVE_INTERVAL).await;
         if let Err(stop) = out.send("\n").await {

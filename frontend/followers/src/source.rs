@@ -12,7 +12,7 @@ use tokio::sync::{Notify, mpsc};
 
 use crate::backlog::Position;
 use crate::dialect::Dialect;
-use crate::feed::{self, Follower, Out, Request};
+use crate::feed::{self, Follower, FollowerSender, Request};
 use crate::site::Site;
 use crate::spool::{self, SiteLink, SiteRequest};
 use crate::stream::Stream;
@@ -151,7 +151,7 @@ impl Source {
             state.counts.snapshots += u64::from(needs_copy);
             state.counts.continuations += u64::from(!needs_copy);
         };
-        tokio::spawn(spool::run(own.clone(), link.clone(), request, Out(out), admit));
+        tokio::spawn(spool::run(own.clone(), link.clone(), request, FollowerSender(out), admit));
         Ok((link, bytes))
     }
 

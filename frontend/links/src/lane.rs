@@ -59,7 +59,7 @@ pub(super) enum Due {
 /// The requests that wait to be sent on one stream to a worker. Puts are held back so that they share a commit, and
 /// other requests are ready at once.
 #[derive(Default)]
-pub(super) struct Waiting {
+pub(super) struct SendQueue {
     /// Requests for the next batch.
     ready: Batch,
     /// The puts that are held back so that the worker can commit more of them together.
@@ -76,7 +76,7 @@ pub(super) struct Waiting {
     told: Due,
 }
 
-impl Waiting {
+impl SendQueue {
     pub(super) fn push(
         &mut self,
         id: u64,
@@ -116,7 +116,7 @@ impl Waiting {
         (self.held_bytes, self.held_since, self.wanted) = (0, None, false);
     }
 
-    /// Returns when the sending task must check the queue again, and remembers the result for [`Self::is_news`].
+    /// Returns when the sending task must check the queue again, and remembers the result for [`Self::is_due_earlier`].
     pub(super) fn next(&mut self, now: Instant) -> Due {
         self.told = self.due(now);
         self.told
@@ -124,7 +124,7 @@ impl Waiting {
 
     /// Whether a batch is due earlier than [`Self::next`] has told the sending task, so that the task must be
     /// woken.
-    pub(super) fn is_news(&self, now: Instant) -> bool {
+    pub(super) fn is_due_earlier(&self, now: Instant) -> bool {
         match self.due(now) {
             Due::Now => true,
             Due::At(at) => match self.told {
@@ -214,15 +214,15 @@ mod tests {
     }
 
     /// Returns a queue whose put 0 is sent and unanswered.
-    fn busy(now: Instant) -> Waiting {
-        let mut waiting = Waiting::default();
+    fn busy(now: Instant) -> SendQueue {
+        let mut waiting = SendQueue::default();
         waiting.push(0, put(1), false, now).unwrap();
         assert_eq!(waiting.due(now), Due::Now, "a lone put never waits");
         assert_eq!(taken(&mut waiting, now), [0]);
         waiting
     }
 
-    fn taken(waiting: &mut Waiting, now: Instant) -> Vec<u64> {
+    fn taken(waiting: &mut SendQueue, now: Instant) -> Vec<u64> {
         waiting.take(now).into_iter().map(|(id, _)| id).collect()
     }
 
@@ -265,18 +265,18 @@ mod tests {
         let mut waiting = busy(now);
         assert_eq!(waiting.next(now), Due::Never);
         waiting.push(1, put(1), false, now).unwrap();
-        assert!(waiting.is_news(now), "or nobody would come when its time is over");
+        assert!(waiting.is_due_earlier(now), "or nobody would come when its time is over");
         assert_eq!(waiting.next(now), Due::At(now + HOLD_MAX));
         waiting.push(2, put(1), false, now).unwrap();
-        assert!(!waiting.is_news(now));
+        assert!(!waiting.is_due_earlier(now));
         waiting.push(3, get(), false, now).unwrap();
-        assert!(waiting.is_news(now));
+        assert!(waiting.is_due_earlier(now));
     }
 
     #[test]
     fn a_deferred_put_leaves_with_the_next_that_is_not() {
         let now = Instant::now();
-        let mut waiting = Waiting::default();
+        let mut waiting = SendQueue::default();
         waiting.push(1, put(1), true, now).unwrap();
         assert_eq!(waiting.next(now), Due::At(now + DEFERRED_HOLD_MAX));
         waiting.push(2, get(), false, now).unwrap();
@@ -291,7 +291,7 @@ mod tests {
     #[test]
     fn deferred_puts_make_large_batches() {
         let now = Instant::now();
-        let mut waiting = Waiting::default();
+        let mut waiting = SendQueue::default();
         for id in 1..DEFERRED_PUTS_ENOUGH as u64 {
             waiting.push(id, put(1), true, now).unwrap();
         }
@@ -307,9 +307,9 @@ mod tests {
         waiting.push(1, put(1), true, now).unwrap();
         assert_eq!(waiting.next(now), Due::At(now + DEFERRED_HOLD_MAX));
         waiting.push(2, put(1), false, now).unwrap();
-        assert!(waiting.is_news(now));
+        assert!(waiting.is_due_earlier(now));
         assert_eq!(waiting.next(now), Due::At(now + HOLD_MAX));
-        assert!(!waiting.is_news(now));
+        assert!(!waiting.is_due_earlier(now));
     }
 
     #[test]
@@ -342,7 +342,7 @@ mod tests {
     #[test]
     fn a_batch_has_the_bounds_of_a_message() {
         let now = Instant::now();
-        let mut waiting = Waiting::default();
+        let mut waiting = SendQueue::default();
         for id in 0..BATCH_LEN_MAX as u64 + 3 {
             waiting.push(id, get(), false, now).unwrap();
         }
@@ -361,12 +361,12 @@ mod tests {
     #[test]
     fn a_full_queue_refuses() {
         let now = Instant::now();
-        let mut waiting = Waiting::default();
+        let mut waiting = SendQueue::default();
         for id in 0..LEN_MAX as u64 {
             waiting.push(id, get(), false, now).unwrap();
         }
         assert_eq!(waiting.push(0, get(), false, now), Err(Full));
-        let mut waiting = Waiting::default();
+        let mut waiting = SendQueue::default();
         waiting.push(0, put(BYTES_MAX / 2), false, now).unwrap();
         assert_eq!(waiting.push(1, put(BYTES_MAX / 2), false, now), Err(Full));
     }

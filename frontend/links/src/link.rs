@@ -39,7 +39,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 
 use super::lane::{Batch, Full};
-pub use super::outbox::Company;
+pub use super::outbox::MoreRequests;
 use super::outbox::Outbox;
 
 /// Requests larger than this many bytes travel on the bulk lane, so that small requests do not wait behind them.
@@ -197,10 +197,10 @@ impl Link {
         }
     }
 
-    /// Has the requests that were pushed sent as soon as they are due. `company` says whether the batch should first
-    /// wait for other tasks to add to it.
-    pub fn flush(&self, company: Company, now: Instant) {
-        self.lanes.iter().for_each(|lane| lane.flush(company, now));
+    /// Has the requests that were pushed sent as soon as they are due. `more_requests` says whether the batch should
+    /// first wait for other tasks to add to it.
+    pub fn flush(&self, more_requests: MoreRequests, now: Instant) {
+        self.lanes.iter().for_each(|lane| lane.flush(more_requests, now));
     }
 
     /// Records that a call to the worker timed out. Several timeouts in a row open the circuit breaker.
@@ -496,7 +496,7 @@ impl Link {
                 let request = ReplicaRequest::Get { epoch: Epoch(0), key, digest: true };
                 // If the queue is full, the queued requests test the worker just as well.
                 let _ = lane.push(PROBE, request, false, Instant::now());
-                lane.flush(Company::Unlikely, Instant::now());
+                lane.flush(MoreRequests::Unlikely, Instant::now());
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

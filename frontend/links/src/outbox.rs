@@ -14,11 +14,11 @@ use parking_lot::{Mutex, MutexGuard};
 use tercet_common::ReplicaRequest;
 use tokio::time::Sleep;
 
-use super::lane::{Batch, Due, Full, Waiting};
+use super::lane::{Batch, Due, Full, SendQueue};
 
 /// A hint whether other tasks are about to add requests to the batch that is being sent to a worker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Company {
+pub enum MoreRequests {
     /// More requests are likely, so the batch waits until the other ready tasks have run.
     Likely,
     /// No more requests are expected, so the batch is sent at once. Waiting would only cost a system call.
@@ -31,27 +31,27 @@ pub(super) struct Outbox(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    waiting: Waiting,
+    waiting: SendQueue,
     /// The number of the current stream. Only the [`Batches`] with this number may take requests, and older ones end.
     stream: u64,
     sender: Option<Waker>,
-    /// Whether the next batch should wait for other tasks to add requests: see [`Company`].
-    expects_company: bool,
+    /// Whether the next batch should wait for other tasks to add requests: see [`MoreRequests`].
+    expects_more_requests: bool,
 }
 
 impl Outbox {
     /// Drops all requests, and ends the stream.
     pub(super) fn close(&self) {
         let mut state = self.0.lock();
-        (state.waiting, state.stream) = (Waiting::default(), state.stream + 1);
-        wake(state, Company::Unlikely);
+        (state.waiting, state.stream) = (SendQueue::default(), state.stream + 1);
+        wake(state, MoreRequests::Unlikely);
     }
 
     /// Begins a stream of the requests that are pushed from here on.
     pub(super) fn open(self: &Arc<Self>) -> Batches {
         self.close();
         let timer = Box::pin(tokio::time::sleep_until(Instant::now().into()));
-        Batches { outbox: self.clone(), number: self.0.lock().stream, timer, lull: None }
+        Batches { outbox: self.clone(), number: self.0.lock().stream, timer, idle_wait: None }
     }
 
     pub(super) fn push(
@@ -65,23 +65,23 @@ impl Outbox {
     }
 
     /// Wakes the sender if a push has made something due earlier.
-    pub(super) fn flush(&self, company: Company, now: Instant) {
+    pub(super) fn flush(&self, more_requests: MoreRequests, now: Instant) {
         let state = self.0.lock();
-        if state.waiting.is_news(now) {
-            wake(state, company);
+        if state.waiting.is_due_earlier(now) {
+            wake(state, more_requests);
         }
     }
 
     pub(super) fn answered(&self, ids: impl Iterator<Item = u64>) {
         let mut state = self.0.lock();
         if state.waiting.answered(ids) {
-            wake(state, Company::Likely);
+            wake(state, MoreRequests::Likely);
         }
     }
 }
 
-fn wake(mut state: MutexGuard<'_, State>, company: Company) {
-    state.expects_company |= company == Company::Likely;
+fn wake(mut state: MutexGuard<'_, State>, more_requests: MoreRequests) {
+    state.expects_more_requests |= more_requests == MoreRequests::Likely;
     let sender = state.sender.take();
     drop(state);
     if let Some(sender) = sender {
@@ -96,19 +96,19 @@ pub(super) struct Batches {
     number: u64,
     timer: Pin<Box<Sleep>>,
     /// The wait for other tasks to add their requests, while a batch that is due is delayed for that.
-    lull: Option<BoxFuture<'static, ()>>,
+    idle_wait: Option<BoxFuture<'static, ()>>,
 }
 
 impl Stream for Batches {
     type Item = Batch;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Batch>> {
-        let Self { outbox, number, timer, lull } = self.get_mut();
+        let Self { outbox, number, timer, idle_wait } = self.get_mut();
         loop {
-            if let Some(lull) = lull {
-                ready!(lull.poll_unpin(cx));
+            if let Some(idle_wait) = idle_wait {
+                ready!(idle_wait.poll_unpin(cx));
             }
-            let has_waited = lull.take().is_some();
+            let has_waited = idle_wait.take().is_some();
             let (mut state, now) = (outbox.0.lock(), Instant::now());
             if state.stream != *number {
                 return Poll::Ready(None);
@@ -117,9 +117,9 @@ impl Stream for Batches {
             if due != Due::Now {
                 state.sender = Some(cx.waker().clone());
             }
-            let waits = std::mem::take(&mut state.expects_company) && !has_waited;
+            let waits = std::mem::take(&mut state.expects_more_requests) && !has_waited;
             match due {
-                Due::Now if waits => *lull = Some(Box::pin(tercet_os::idle::wait_for_idle_threads())),
+                Due::Now if waits => *idle_wait = Some(Box::pin(tercet_os::idle::wait_for_idle_threads())),
                 Due::Now => return Poll::Ready(Some(state.waiting.take(now))),
                 Due::Never => return Poll::Pending,
                 Due::At(at) => {
@@ -141,11 +141,11 @@ mod tests {
 
     use super::*;
 
-    fn put(outbox: &Outbox, id: u64, deferred: bool, company: Company) {
+    fn put(outbox: &Outbox, id: u64, deferred: bool, more_requests: MoreRequests) {
         let (key, ballot) = (Key::new(Database::ZERO, "k").unwrap(), Promise::ZERO.ballot(1));
         let row = Row { key, ballot, clock: VectorClock::new(), content: Content::Tombstone, checksum: None };
         outbox.push(id, ReplicaRequest::Put { row }, deferred, Instant::now()).unwrap();
-        outbox.flush(company, Instant::now());
+        outbox.flush(more_requests, Instant::now());
     }
 
     async fn next(batches: &mut Batches) -> Option<Vec<u64>> {
@@ -156,12 +156,12 @@ mod tests {
     async fn a_batch_waits_for_other_tasks_only_if_company_is_likely() {
         let outbox = Arc::<Outbox>::default();
         let mut batches = outbox.open();
-        put(&outbox, 1, false, Company::Unlikely);
+        put(&outbox, 1, false, MoreRequests::Unlikely);
         assert_eq!(next(&mut batches).now_or_never(), Some(Some(vec![1])));
         outbox.answered([1].into_iter());
-        put(&outbox, 2, false, Company::Likely);
+        put(&outbox, 2, false, MoreRequests::Likely);
         assert_eq!(next(&mut batches).now_or_never(), None);
-        put(&outbox, 3, false, Company::Likely);
+        put(&outbox, 3, false, MoreRequests::Likely);
         assert_eq!(next(&mut batches).await, Some(vec![2, 3]));
     }
 
@@ -170,7 +170,7 @@ mod tests {
         let outbox = Arc::<Outbox>::default();
         let mut batches = outbox.open();
         for id in 1..3 {
-            put(&outbox, id, true, Company::Unlikely);
+            put(&outbox, id, true, MoreRequests::Unlikely);
             assert_eq!(next(&mut batches).await, Some(vec![id]));
         }
     }
@@ -182,7 +182,7 @@ mod tests {
         let earlier = tokio::spawn(async move { next(&mut earlier).await });
         tokio::task::yield_now().await;
         let mut later = outbox.open();
-        put(&outbox, 1, false, Company::Unlikely);
+        put(&outbox, 1, false, MoreRequests::Unlikely);
         assert_eq!(earlier.await.unwrap(), None);
         assert_eq!(next(&mut later).await, Some(vec![1]));
     }

@@ -346,7 +346,7 @@ impl<S: Transport> Connection<S> {
 
     fn start_commands(&mut self, turn_ends_at: Instant, cx: &mut Context<'_>) -> bool {
         if self.has_follower() {
-            self.hear_follower();
+            self.read_follower_acks();
             return false;
         }
         if self.long_reply.is_some() {
@@ -464,7 +464,7 @@ impl<S: Transport> Connection<S> {
             self.intake.stop_waiting();
             return false;
         }
-        if self.sends_too_much() {
+        if self.exceeds_partial_budget() {
             self.dispatcher.reject(None, &mut self.moving, CommandError::text(TOO_MUCH));
             self.close_input(Input::Broken);
             return true;
@@ -584,7 +584,7 @@ impl<S: Transport> Connection<S> {
 
     /// Returns whether this client must be refused to free memory: the incomplete and queued commands of all
     /// clients exceed [`PARTIAL_BYTES_MAX`], and this client's own exceed [`PARTIAL_BYTES_FREE`].
-    fn sends_too_much(&self) -> bool {
+    fn exceeds_partial_budget(&self) -> bool {
         let queued = self.dispatcher.session.multi.as_ref().map_or(0, Queue::bytes);
         self.input.len() + self.scanner.held_bytes() + queued > PARTIAL_BYTES_FREE
             && self.dispatcher.gateway.partial_bytes() > PARTIAL_BYTES_MAX

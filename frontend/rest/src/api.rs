@@ -16,7 +16,7 @@ use tower::ServiceExt;
 use super::observe::RequestOutcome;
 use super::problem::{Kind, Problem};
 use super::routes::commands_router;
-use super::subrequest::{Arrival, MISDIRECTED};
+use super::subrequest::{MISDIRECTED, SubrequestContext};
 use super::{App, help, router, upstash};
 
 /// A request extension that marks an HTTP request as forwarded by another frontend. It describes the listener
@@ -55,7 +55,7 @@ impl Api {
     /// Runs a subrequest that has arrived at this frontend. If it was refused before it ran because its shard
     /// is moving to another frontend, the response has the status [`MISDIRECTED`], so that the sender tries
     /// again.
-    pub async fn run_subrequest(&self, mut request: Request, arrival: Arrival) -> Response {
+    pub async fn run_subrequest(&self, mut request: Request, arrival: SubrequestContext) -> Response {
         let router = if arrival.subrequest.has_commands { &self.commands } else { &self.router };
         let leaving = arrival.guard.as_ref().map(|guard| guard.shard.leaving.clone());
         let arrival = Arc::new(arrival);

@@ -54,7 +54,7 @@ pub(super) async fn receive(
     bytes_max: usize,
     time: Duration,
     budget: &Budget,
-    passes: &Arc<Semaphore>,
+    body_permits: &Arc<Semaphore>,
 ) -> Result<Received, Problem> {
     let mut started = Instant::now();
     let declared = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
@@ -84,8 +84,10 @@ pub(super) async fn receive(
         intake.read(data.len());
         // Polls again periodically, because a request that blocks may keep its permit for longer than memory
         // is scarce.
-        while timeout(LEASE, poll_fn(|cx| intake.poll_read(cx, passes, budget.is_crowded()))).await.is_err() {
-        }
+        while timeout(LEASE, poll_fn(|cx| intake.poll_read(cx, body_permits, budget.is_crowded())))
+            .await
+            .is_err()
+        {}
         reserved.add(budget, data.len())?;
         // The time spent waiting for memory does not count against the client's deadline.
         started += asked_at.elapsed();
@@ -157,18 +159,19 @@ mod tests {
         Body::from_stream(stream::iter(chunks))
     }
 
-    fn passes() -> Arc<Semaphore> {
+    fn body_permits() -> Arc<Semaphore> {
         Arc::new(Semaphore::new(PASSES))
     }
 
     async fn kind_of(body: Body, bytes_max: usize, time: Duration, budget: &Budget) -> Option<Kind> {
-        receive(body, bytes_max, time, budget, &passes()).await.err().map(|problem| problem.kind)
+        receive(body, bytes_max, time, budget, &body_permits()).await.err().map(|problem| problem.kind)
     }
 
     #[tokio::test]
     async fn body_chunks_are_joined_into_one_value() {
         let budget = Budget::new(1 << 20);
-        let received = receive(chunked(&[b"ab", b"", b"c"]), 3, LONG, &budget, &passes()).await.ok().unwrap();
+        let received =
+            receive(chunked(&[b"ab", b"", b"c"]), 3, LONG, &budget, &body_permits()).await.ok().unwrap();
         assert_eq!(received.value, "abc");
         assert_eq!(received.reserved.amount(), 3);
         drop(received);
@@ -194,9 +197,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_burst_of_large_bodies_waits_for_memory() {
-        let (budget, passes) = (Budget::new(8 << 20), passes());
+        let (budget, body_permits) = (Budget::new(8 << 20), body_permits());
         let burst = (0..50).map(|_| async {
-            let received = receive(Body::from(vec![0; 1 << 20]), 1 << 20, LONG, &budget, &passes).await;
+            let received = receive(Body::from(vec![0; 1 << 20]), 1 << 20, LONG, &budget, &body_permits).await;
             tokio::task::yield_now().await;
             received.is_ok()
         });

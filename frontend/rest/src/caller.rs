@@ -25,7 +25,7 @@ use super::App;
 use super::body::{self, Received};
 use super::idempotency::{Idempotency, digest};
 use super::problem::{Kind, Problem};
-use super::subrequest::Arrival;
+use super::subrequest::SubrequestContext;
 
 /// The client description that ACL LOG shows for every HTTP client.
 pub(super) const CLIENT_INFO: &str = "addr=rest:0";
@@ -47,7 +47,7 @@ pub(super) struct Caller {
     pub(super) identity: Identity,
     pub(super) idempotency: Option<Idempotency>,
     /// The state of the subrequest, if the request is one. Its shard cannot move while a clone of this lives.
-    pub(super) arrival: Option<Arc<Arrival>>,
+    pub(super) arrival: Option<Arc<SubrequestContext>>,
 }
 
 impl FromRequestParts<Arc<App>> for Caller {
@@ -122,14 +122,14 @@ impl Caller {
     }
 
     pub(super) async fn receive_up_to(&self, body: Body, bytes_max: usize) -> Result<Received, Problem> {
-        let passes = match self.arrival.as_ref().map(|arrival| &arrival.body) {
-            None => &self.app.passes,
+        let body_permits = match self.arrival.as_ref().map(|arrival| &arrival.body) {
+            None => &self.app.body_permits,
             Some(Some(lent)) => return Received::lent(lent.clone(), bytes_max),
             // The frontend that sent the subrequest holds a permit for this body already. If the subrequest
             // needed another, two frontends could wait for each other.
             Some(None) => &Arc::new(Semaphore::new(1)),
         };
-        body::receive(body, bytes_max, self.app.body_time, &self.app.gateway.memory, passes).await
+        body::receive(body, bytes_max, self.app.body_time, &self.app.gateway.memory, body_permits).await
     }
 
     /// Returns the id under which the request's receipt is stored, or `None` if it has no `Idempotency-Key`.

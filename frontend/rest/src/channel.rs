@@ -11,7 +11,7 @@ use tercet_session::exchange::Exchange;
 
 use super::caller::Caller;
 use super::problem::{Kind, Problem};
-use super::subrequest::Arrival;
+use super::subrequest::SubrequestContext;
 
 /// The size in bytes above which a reply is converted on another thread, so that other clients do not wait
 /// for it.
@@ -24,7 +24,7 @@ pub(super) type Words = Vec<Bytes>;
 /// user, and reserves memory for their replies.
 pub(super) struct Channel {
     pub(super) exchange: Exchange,
-    arrival: Weak<Arrival>,
+    arrival: Weak<SubrequestContext>,
     budget: Budget,
     held: Reserved,
 }
@@ -76,7 +76,7 @@ pub(super) async fn convert<T: Send + 'static>(
     bytes: usize,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Problem> {
-    if bytes <= INLINE_BYTES_MAX { Ok(work()) } else { Ok(tercet_runner::aside(work).await?) }
+    if bytes <= INLINE_BYTES_MAX { Ok(work()) } else { Ok(tercet_runner::offload(work).await?) }
 }
 
 /// Returns the reply as a RESP2 client would read it.

@@ -47,7 +47,7 @@ pub(super) async fn write(caller: Caller, request: Request) -> Result<Response, 
             Verdict::Changed | Verdict::Same => (Change::Keep, false),
         }
     });
-    match app.in_time(written, OpError::Uncertain).await? {
+    match app.with_answer_timeout(written, OpError::Uncertain).await? {
         (written, true) => Ok(acknowledge("Stored", &written)),
         (_, false) => Err(Problem::precondition_failed()),
     }
@@ -66,7 +66,7 @@ pub(super) async fn read(caller: Caller, target: Uri, headers: HeaderMap) -> Res
     // The time comes first, because a field of the version that is read may be renewed just afterwards.
     let now = UnixMillis::now();
     let found = caller.coordinator().read_stored(key, true);
-    let Some(found) = app.in_time(found, OpError::ReadUnavailable).await? else {
+    let Some(found) = app.with_answer_timeout(found, OpError::ReadUnavailable).await? else {
         return Err(Problem::key_not_found());
     };
     let row = found.row;
@@ -111,7 +111,7 @@ pub(super) async fn delete(caller: Caller, target: Uri, headers: HeaderMap) -> R
             }
         }
     });
-    let (written, outcome) = app.in_time(written, OpError::Uncertain).await?;
+    let (written, outcome) = app.with_answer_timeout(written, OpError::Uncertain).await?;
     outcome.map(|()| acknowledge("Deleted", &written))
 }
 

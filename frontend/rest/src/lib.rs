@@ -16,6 +16,7 @@ mod caller;
 mod channel;
 mod collection;
 mod condition;
+mod fan_out;
 mod frontends;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -36,7 +37,6 @@ mod routes;
 mod scrub;
 mod server;
 mod socket;
-mod spread;
 mod sse;
 pub mod subrequest;
 mod traced;
@@ -89,7 +89,7 @@ struct App {
     feeds: Arc<Semaphore>,
     /// The permits for receiving large request bodies. Redis clients have a separate pool, because they keep
     /// a permit while they wait for the memory that bodies hold.
-    passes: Arc<Semaphore>,
+    body_permits: Arc<Semaphore>,
     record_writes: RecordWrites,
     old_records: OldRecords,
     rates: Rates,
@@ -119,7 +119,7 @@ impl App {
             requests: RequestMetrics::new(),
             listings: Arc::new(Semaphore::new(listing::LISTINGS_MAX)),
             feeds: Arc::new(Semaphore::new(v1::changes::FEEDS_MAX)),
-            passes: Arc::new(Semaphore::new(tercet_session::intake::PASSES)),
+            body_permits: Arc::new(Semaphore::new(tercet_session::intake::PASSES)),
             record_writes: RecordWrites::default(),
             old_records: OldRecords::default(),
             rates: Rates::default(),
@@ -164,7 +164,11 @@ impl App {
     /// Waits for the coordinator's `answer`, and returns the error `late` if it has not come within
     /// `answer_time`. The wait is extended while pieces of large values keep moving. The coordinator has a
     /// shorter deadline of its own, so this limit is only a backstop.
-    async fn in_time<T, E>(&self, answer: impl Future<Output = Result<T, E>>, late: E) -> Result<T, E> {
+    async fn with_answer_timeout<T, E>(
+        &self,
+        answer: impl Future<Output = Result<T, E>>,
+        late: E,
+    ) -> Result<T, E> {
         unless_stalled(self.answer_time, || self.coordinator.engine().pieces_moved(), answer)
             .await
             .unwrap_or(Err(late))

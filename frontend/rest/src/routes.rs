@@ -20,10 +20,10 @@ use tercet_session::gateway::Gateway;
 use super::access::is_diagnostic;
 use super::observe::{Endpoint, RequestOutcome};
 use super::problem::{Kind, Problem};
-use super::subrequest::{Arrival, Forwarder};
+use super::subrequest::{Forwarder, SubrequestContext};
 use super::v1::elements::{documents, hashes, lists, sets, streams, zsets};
 use super::v1::{batch, changes, keys, list};
-use super::{App, frontends, help, kv, listing, openapi, page, scrub, spread, upstash, workers};
+use super::{App, fan_out, frontends, help, kv, listing, openapi, page, scrub, upstash, workers};
 
 #[rustfmt::skip] // A table.
 fn routes() -> Vec<(&'static str, Endpoint, MethodRouter<Arc<App>>)> {
@@ -119,7 +119,8 @@ async fn gate(
 ) -> Response {
     let mut observation = app.requests.start(endpoint);
     app.access.prepare(endpoint).await;
-    let guard = request.extensions().get::<Arc<Arrival>>().and_then(|arrival| arrival.guard.clone());
+    let guard =
+        request.extensions().get::<Arc<SubrequestContext>>().and_then(|arrival| arrival.guard.clone());
     let is_passed_on = request.extensions().get::<Arc<dyn Forwarder>>().is_some();
     let confirmed = match confirm_users(&app.gateway, endpoint, guard).await {
         // The shards have been merged, and their successor admits the request's subrequests.
@@ -130,8 +131,8 @@ async fn gate(
         Ok(identity) => {
             request.extensions_mut().insert(identity);
             match request.extensions_mut().remove::<Arc<dyn Forwarder>>() {
-                Some(forwarder) if spread::takes(endpoint, &request) => {
-                    let served = Box::pin(spread::serve(&app, forwarder, endpoint, request, next)).await;
+                Some(forwarder) if fan_out::takes(endpoint, &request) => {
+                    let served = Box::pin(fan_out::serve(&app, forwarder, endpoint, request, next)).await;
                     // Subrequests are counted where they run.
                     observation.is_counted = served.is_err();
                     served.unwrap_or_else(|problem| refuse(endpoint, problem))

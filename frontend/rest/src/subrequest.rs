@@ -1,4 +1,4 @@
-//! A *subrequest* is the part of a request that one shard does. [`super::spread`] makes subrequests, and the
+//! A *subrequest* is the part of a request that one shard does. [`super::fan_out`] makes subrequests, and the
 //! ordinary handlers run them.
 
 use std::sync::Arc;
@@ -55,7 +55,7 @@ pub struct Envelope {
     pub only_reads: bool,
     pub has_receipt: bool,
     /// How long the subrequest waits for its shard to become available.
-    pub patience: Duration,
+    pub shard_timeout: Duration,
     /// A flag that all subrequests of one client request share. It is set once one of them that writes has
     /// lost its answer, and so may have been applied.
     pub may_have_written: Arc<AtomicBool>,
@@ -78,7 +78,7 @@ pub trait Forwarder: Send + Sync {
 }
 
 /// The context of a subrequest at the frontend that runs it. Handlers find it among the request's extensions.
-pub struct Arrival {
+pub struct SubrequestContext {
     pub subrequest: Subrequest,
     /// The guard that keeps the shard from moving. It is absent if the subrequest has no partition, or the
     /// cluster has one shard.

@@ -25,7 +25,7 @@ use tercet_proto::trace;
 
 use super::draft::Draft;
 use super::program::{Halt, Program, Scope};
-use super::scout::{self, Experience, Scout};
+use super::scout::{self, Scout, ScoutHistory};
 use super::thread::{Start, Thread};
 use super::{Failure, Pending, blocking, check_key_count, limits};
 
@@ -201,7 +201,7 @@ struct Execution<T> {
     serves_others: bool,
     /// The state that the scout, which predicts a script's keys, passes from one run to the next. `None`
     /// turns scouting off, once a guessed key may have caused an error.
-    experience: Option<Experience>,
+    scout_history: Option<ScoutHistory>,
     /// The number of keys that the program declared at the start. Restarts append further keys after these.
     declared: usize,
     /// Whether some run has tried to swap databases, so that they must be locked for a swap.
@@ -209,7 +209,7 @@ struct Execution<T> {
 }
 
 /// The result of one run of a program: it was committed, or the reason why it must be repeated.
-enum Ran<T> {
+enum RunResult<T> {
     Executed(Executed<T>),
     Missed(Box<Draft>),
     NeedsThread(Box<Draft>),
@@ -250,7 +250,7 @@ pub(super) async fn execute_after<T: Send + 'static>(
         restarts: 0,
         has_missed_for_others: false,
         serves_others: true,
-        experience: Some(Experience::default()),
+        scout_history: Some(ScoutHistory::default()),
         declared,
         swaps: false,
     };
@@ -265,8 +265,8 @@ pub(super) async fn execute_after<T: Send + 'static>(
         locked => locked?,
     };
     match this.run(transaction, None)? {
-        Ran::Executed(executed) => Ok(executed),
-        ran => Box::pin(this.go_on(ran)).await,
+        RunResult::Executed(executed) => Ok(executed),
+        ran => Box::pin(this.rerun_inline(ran)).await,
     }
 }
 
@@ -280,35 +280,35 @@ impl<T: Send + 'static> Execution<T> {
 
     /// Runs the program once on a new draft, serves blocked clients, and commits. If the run lacked keys,
     /// time or databases, nothing is committed, and the result says what the next run needs.
-    fn run(&mut self, transaction: Transaction, thread: Option<&Thread>) -> Result<Ran<T>, Failure> {
+    fn run(&mut self, transaction: Transaction, thread: Option<&Thread>) -> Result<RunResult<T>, Failure> {
         let Keys { whole, is_blind, only_reads, is_slow, .. } = self.program.keys;
         // Keys that were not read whole may be needed whole by the calls that need more keys.
         let may_extend = whole && !is_blind && !only_reads;
         let mut draft = Draft::new(transaction, is_blind, may_extend, self.seed, limits(&self.coordinator));
         if thread.is_none() && (is_slow || self.misses >= MISSES_MAX) {
-            return Ok(Ran::NeedsThread(draft));
+            return Ok(RunResult::NeedsThread(draft));
         }
         draft.slow_calls = thread.map(|_| self.coordinator.pools().slow_calls.clone());
         draft.runtime = thread.map(|thread| thread.runtime().clone());
-        draft.scout = thread.and(self.experience).map(Scout::new);
+        draft.scout = thread.and(self.scout_history).map(Scout::new);
         let scope = Scope::new(draft);
         let output = (self.program.run)(&scope);
         let mut draft = scope.end();
-        self.experience = draft.scout.take().map(|scout| scout.end()).or(self.experience);
+        self.scout_history = draft.scout.take().map(|scout| scout.end()).or(self.scout_history);
         self.has_missed_for_others = draft.missing.is_empty();
         let output = match output {
-            _ if !draft.missing.is_empty() => return Ok(Ran::Missed(draft)),
-            _ if draft.interrupt == Some(Interrupt::WouldBlock) => return Ok(Ran::NeedsThread(draft)),
+            _ if !draft.missing.is_empty() => return Ok(RunResult::Missed(draft)),
+            _ if draft.interrupt == Some(Interrupt::WouldBlock) => return Ok(RunResult::NeedsThread(draft)),
             _ if draft.interrupt.is_some() => {
                 draft.deferred.run();
                 return Err(failure(OpError::NotTaken, only_reads));
             }
             _ if !draft.wanted_databases.is_empty() => {
                 self.swaps |= !draft.unsettled().is_empty();
-                return Ok(Ran::NeedsDatabases(draft.wanted_databases));
+                return Ok(RunResult::NeedsDatabases(draft.wanted_databases));
             }
             Ok(output) => output,
-            Err(Halt::NeedsThread) => return Ok(Ran::NeedsThread(draft)),
+            Err(Halt::NeedsThread) => return Ok(RunResult::NeedsThread(draft)),
             Err(Halt::Failed(failure)) => {
                 draft.deferred.run();
                 return Err(failure);
@@ -321,34 +321,36 @@ impl<T: Send + 'static> Execution<T> {
             draft.changed().for_each(|(key, _)| waiters.ring(key));
         }
         if !draft.missing.is_empty() {
-            return Ok(Ran::Missed(draft));
+            return Ok(RunResult::Missed(draft));
         }
         if let Some(interrupt) = draft.interrupt {
             self.serves_others = interrupt == Interrupt::WouldBlock;
-            return Ok(Ran::NeedsThread(draft));
+            return Ok(RunResult::NeedsThread(draft));
         }
         draft.transaction.follow(self.earlier.clone());
         let (keys, deferred) = (draft.transaction.keys().len(), std::mem::take(&mut draft.deferred));
         let mut commit = commit(*draft, [keys]);
         if commit.must_begin_again() {
-            return Ok(Ran::Outdated);
+            return Ok(RunResult::Outdated);
         }
         deferred.run();
-        Ok(Ran::Executed(Executed { output, commit, only_reads }))
+        Ok(RunResult::Executed(Executed { output, commit, only_reads }))
     }
 
     /// Runs the program again inline, starting from the result `ran` of its last run, until a run is
     /// committed or the program has to move to a thread.
-    async fn go_on(mut self, mut ran: Ran<T>) -> Result<Executed<T>, Failure> {
+    async fn rerun_inline(mut self, mut ran: RunResult<T>) -> Result<Executed<T>, Failure> {
         loop {
             let transaction = match ran {
-                Ran::Executed(executed) => return Ok(executed),
-                Ran::NeedsThread(draft) => {
+                RunResult::Executed(executed) => return Ok(executed),
+                RunResult::NeedsThread(draft) => {
                     return self.on_thread(Start::Locked(Box::new(draft.into_transaction()))).await;
                 }
-                Ran::Missed(draft) => self.supply(draft).await?,
-                Ran::NeedsDatabases(databases) => return self.on_thread(Start::Excluding(databases)).await,
-                Ran::Outdated => self.restart()?.await?,
+                RunResult::Missed(draft) => self.supply(draft).await?,
+                RunResult::NeedsDatabases(databases) => {
+                    return self.on_thread(Start::Excluding(databases)).await;
+                }
+                RunResult::Outdated => self.restart()?.await?,
             };
             ran = self.run(transaction, None)?;
         }
@@ -359,7 +361,7 @@ impl<T: Send + 'static> Execution<T> {
     /// locks are kept, because a busy key could otherwise name another key each time.
     async fn supply(&mut self, mut draft: Box<Draft>) -> Result<Transaction, Failure> {
         let (missing, refusal) = (std::mem::take(&mut draft.missing), draft.refusal.take());
-        let has_guessed = self.experience.is_some_and(|experience| experience.has_guessed);
+        let has_guessed = self.scout_history.is_some_and(|history| history.has_guessed);
         let mut transaction = draft.into_transaction();
         self.misses += 1;
         let error = match refusal {
@@ -389,7 +391,7 @@ impl<T: Send + 'static> Execution<T> {
         }
         drop(transaction);
         match self.restart()?.await {
-            Err(_) if has_guessed && self.experience.is_some() => self.stop_guessing(),
+            Err(_) if has_guessed && self.scout_history.is_some() => self.stop_guessing(),
             locked => return locked,
         }
         self.lock().await
@@ -398,7 +400,7 @@ impl<T: Send + 'static> Execution<T> {
     /// Turns scouting off, and drops the keys that the program did not declare. A guessed key that the
     /// program does not need must not make it fail.
     fn stop_guessing(&mut self) {
-        self.experience = None;
+        self.scout_history = None;
         self.program.keys.names.truncate(self.declared);
     }
 
@@ -434,9 +436,9 @@ impl<T: Send + 'static> Execution<T> {
         };
         loop {
             transaction = match self.run(transaction, Some(thread))? {
-                Ran::Executed(executed) => return Ok(executed),
-                Ran::Missed(draft) => thread.wait(self.supply(draft))?,
-                Ran::NeedsDatabases(databases) => self.exclude(thread, databases)?,
+                RunResult::Executed(executed) => return Ok(executed),
+                RunResult::Missed(draft) => thread.wait(self.supply(draft))?,
+                RunResult::NeedsDatabases(databases) => self.exclude(thread, databases)?,
                 ran => {
                     drop(ran);
                     thread.wait(self.restart()?)?

@@ -152,7 +152,7 @@ impl Draft {
 
     /// Whether the draft may be committed: no call so far has lacked a key, a page or a database, or failed
     /// halfway through an edit.
-    pub(super) fn counts(&self) -> bool {
+    pub(super) fn is_committable(&self) -> bool {
         self.missing.is_empty()
             && self.interrupt.is_none()
             && self.wanted_databases.is_empty()
@@ -387,12 +387,12 @@ impl Draft {
 
     /// Tells the scout about words, such as a script's arguments, from which the program may build the names
     /// of keys.
-    pub fn foresee(&mut self, words: &[Bytes]) {
+    pub fn show_to_scout(&mut self, words: &[Bytes]) {
         self.scout.iter_mut().for_each(|scout| scout.names.see(words));
     }
 
     /// Tells the scout about the strings in a reply, from which the program may build the names of keys.
-    pub fn foresee_from(&mut self, reply: &Reply) {
+    pub fn show_reply_to_scout(&mut self, reply: &Reply) {
         self.scout.iter_mut().for_each(|scout| scout.names.see_reply(reply));
     }
 

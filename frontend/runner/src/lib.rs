@@ -12,11 +12,11 @@
 //! blocking    a call that may wait          a transaction of its own, or the one that gives it something
 //! ```
 
-mod aside;
 pub mod atomic;
 pub mod batch;
 pub mod blocking;
 pub mod draft;
+mod offload;
 mod overwrite;
 mod pending;
 pub mod program;
@@ -37,7 +37,7 @@ use std::cell::RefCell;
 use tercet_commands::{Call, CommandError, Limits, Random};
 use tercet_coordinator::Coordinator;
 
-pub use self::aside::aside;
+pub use self::offload::offload;
 pub use self::pending::{Failure, Pending};
 pub use self::sequence::Sequence;
 pub use self::squash::{SizeLimits, Ticket};

@@ -16,7 +16,7 @@ use tercet_common::pages::{self, Interrupt};
 use tercet_common::{Row, UnixMillis};
 use tercet_coordinator::{Answer, Coordinator, Found, OpError, ReadLevel};
 
-use super::aside::in_pool;
+use super::offload::in_pool;
 use super::{Failure, Pending, RANDOM, atomic, limits, rows};
 
 /// The rows that were read for a call's keys, in the order of the keys. An absent key has `None`.

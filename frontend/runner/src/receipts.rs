@@ -74,7 +74,7 @@ impl Draft {
     /// Adds the command's receipt to the draft, if it needs one. Call it after [`Self::find_receipt`] and
     /// after the command has run.
     pub fn record(&mut self, id: &CommandId, reply: &Reply) -> Result<(), CommandError> {
-        if !self.counts() {
+        if !self.is_committable() {
             // The run will be repeated, so its reply must not be remembered.
             return Ok(());
         }

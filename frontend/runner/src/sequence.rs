@@ -27,7 +27,7 @@ use super::{Failure, Pending, check_key_count, overwrite, read};
 
 /// The execution time above which a command that had to wait for its predecessor yields afterwards, so that
 /// other clients get their turn.
-const LONG: Duration = Duration::from_micros(100);
+const YIELD_AFTER: Duration = Duration::from_micros(100);
 
 /// Starts the commands of one client, chooses the route of each, and keeps them in order without waiting for their
 /// replies.
@@ -74,7 +74,7 @@ impl Cost {
 
 /// The route that a call takes through the runner. `ARCHITECTURE.md#routes-and-observers` describes the
 /// routes.
-enum Way {
+enum Route {
     DirectRead,
     DirectWrite,
     /// The call is a pipelined read of one key. It needs no transaction if it is gathered with others, and its key
@@ -175,37 +175,37 @@ impl Sequence {
     pub fn start(&mut self, coordinator: &Coordinator, call: Call) -> Result<Pending, CommandError> {
         check_key_count(call.keys.len())?;
         self.start_gathered();
-        match self.way_of(coordinator, &call) {
-            Way::DirectRead => return Ok(read::start(coordinator, call)),
-            Way::DirectWrite => return Ok(overwrite::start(coordinator, call)),
-            Way::SharedRead | Way::Transaction => {}
+        match self.route_of(coordinator, &call) {
+            Route::DirectRead => return Ok(read::start(coordinator, call)),
+            Route::DirectWrite => return Ok(overwrite::start(coordinator, call)),
+            Route::SharedRead | Route::Transaction => {}
         }
         let keys = self.must_wait().then(|| Keys::of_single(&call));
         let executed = self.executor(coordinator).call(call);
         Ok(self.follow(coordinator, keys, executed))
     }
 
-    fn way_of(&mut self, coordinator: &Coordinator, call: &Call) -> Way {
+    fn route_of(&mut self, coordinator: &Coordinator, call: &Call) -> Route {
         let is_alone = Arc::strong_count(&self.unanswered) == 1
             && self.gathered.as_ref().is_none_or(|group| group.kind == Kind::Reads);
         match &call.keys[..] {
-            _ if self.id.as_ref().is_some_and(|id| id.key().is_some()) => Way::Transaction,
-            _ if !is_alone => Way::Transaction,
-            [] if !call.is_slow => Way::DirectRead,
+            _ if self.id.as_ref().is_some_and(|id| id.key().is_some()) => Route::Transaction,
+            _ if !is_alone => Route::Transaction,
+            [] if !call.is_slow => Route::DirectRead,
             [used] => match used.access {
                 Access::Overwrite
                     if (!self.is_pipelined || self.is_unordered)
                         && !coordinator.waiters().has(&used.key)
                         && !coordinator.hub().needs_old_version_of(&used.key) =>
                 {
-                    Way::DirectWrite
+                    Route::DirectWrite
                 }
-                Access::Read if !self.is_pipelined => Way::DirectRead,
+                Access::Read if !self.is_pipelined => Route::DirectRead,
                 // A transaction keeps the reply for the receipt of a later write.
-                Access::Read if self.id.is_none() => Way::SharedRead,
-                _ => Way::Transaction,
+                Access::Read if self.id.is_none() => Route::SharedRead,
+                _ => Route::Transaction,
             },
-            _ => Way::Transaction,
+            _ => Route::Transaction,
         }
     }
 
@@ -226,9 +226,9 @@ impl Sequence {
         let is_plain = !call.is_slow
             && call.keys.iter().all(|used| used.key.database() == first.key.database())
             && !matches!(self.id, Some(CommandId::Request { .. }));
-        let kind = match self.way_of(coordinator, &call) {
-            Way::SharedRead if is_plain => Kind::Reads,
-            Way::Transaction if is_plain => Kind::Transactions,
+        let kind = match self.route_of(coordinator, &call) {
+            Route::SharedRead if is_plain => Kind::Reads,
+            Route::Transaction if is_plain => Kind::Transactions,
             _ => return self.start(coordinator, call),
         };
         if self.gathered.as_ref().is_some_and(|group| !group.takes(kind, coordinator, bytes)) {
@@ -306,7 +306,7 @@ impl Sequence {
             }
             let began_at = Instant::now();
             let executed = execute.await;
-            if began_at.elapsed() > LONG {
+            if began_at.elapsed() > YIELD_AFTER {
                 // The runtime would run dozens of the following commands before it looks at sockets.
                 tokio::task::yield_now().await;
             }

@@ -148,7 +148,7 @@ impl Sandbox {
     ) -> ScriptOutcome {
         let chunk = match self.chunk(&library.source()) {
             Ok(chunk) => chunk,
-            Err(CompileError::TooLongForTrial) => return ScriptOutcome::Stopped(Stop::Outgrown),
+            Err(CompileError::TooLongForTrial) => return ScriptOutcome::Stopped(Stop::TrialExceeded),
             Err(error) => return ScriptOutcome::Replied(Reply::Error(format!("ERR {error}").into())),
         };
         self.run(function, seed, host, |this| {

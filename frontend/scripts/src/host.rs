@@ -35,7 +35,7 @@ pub enum Stop {
     Host,
     /// The script has exceeded the limits of a trial run, and must run again in an ordinary sandbox. It
     /// needed more memory, or its code is long and not compiled yet. See [`crate::Limits::TRIAL`].
-    Outgrown,
+    TrialExceeded,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

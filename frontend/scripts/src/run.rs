@@ -59,22 +59,22 @@ pub(crate) fn check_text(lua: &Lua, len: usize) -> Result<(), Raise> {
     Err(Raise::text("resulting string too large"))
 }
 
-/// Marks a trial run as [`Stop::Outgrown`], so that its result is discarded and the script runs again in an
+/// Marks a trial run as [`Stop::TrialExceeded`], so that its result is discarded and the script runs again in an
 /// ordinary sandbox. Call it when the trial's limits may have changed the script's behavior. It does nothing
 /// in an ordinary run.
 pub(crate) fn void_trial(lua: &Lua) {
     if let Some(mut run) = lua.app_data_mut::<Run>().filter(|run| run.limits.is_trial) {
-        run.stopped.get_or_insert(Stop::Outgrown);
+        run.stopped.get_or_insert(Stop::TrialExceeded);
     }
 }
 
 /// Installs the hook that checks for cancellation during long computations. Coroutines inherit the hook.
 pub(crate) fn watch(lua: &Lua, limits: Limits) -> mlua::Result<()> {
     let instructions = if limits.is_trial { INSTRUCTIONS_PER_CHECK_IN_TRIAL } else { INSTRUCTIONS_PER_CHECK };
-    lua.set_global_hook(HookTriggers::new().every_nth_instruction(instructions), look)
+    lua.set_global_hook(HookTriggers::new().every_nth_instruction(instructions), cancellation_hook)
 }
 
-fn look(lua: &Lua, _: &Debug<'_>) -> mlua::Result<VmState> {
+fn cancellation_hook(lua: &Lua, _: &Debug<'_>) -> mlua::Result<VmState> {
     match check(lua) {
         Ok(()) => Ok(VmState::Continue),
         Err(error) => Err(error),
@@ -112,5 +112,5 @@ pub(crate) fn stop(lua: &Lua, why: Stop) -> mlua::Result<()> {
 /// coroutine is running, its callers go on until their own next cancellation check, and then fail in the same
 /// way.
 fn unwind(lua: &Lua) -> mlua::Result<()> {
-    lua.set_global_hook(HookTriggers::new().every_nth_instruction(1), look)
+    lua.set_global_hook(HookTriggers::new().every_nth_instruction(1), cancellation_hook)
 }

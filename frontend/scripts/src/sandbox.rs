@@ -26,7 +26,7 @@ pub struct Limits {
     /// The maximum number of bytes that a script holds in Lua at a time. At least as much again may be in its
     /// reply and in texts that a function makes.
     pub memory_bytes_max: usize,
-    /// Whether this is a trial run. Running out of memory then ends the run with [`Stop::Outgrown`] instead
+    /// Whether this is a trial run. Running out of memory then ends the run with [`Stop::TrialExceeded`] instead
     /// of raising an error that the script could catch, and the host is asked more often whether to go on.
     pub is_trial: bool,
 }
@@ -136,7 +136,7 @@ impl Sandbox {
             Ok(chunk) => self.run(&script.sha, seed, host, |this| {
                 this.eval.call((chunk, this.strings(keys)?, this.strings(args)?))
             }),
-            Err(CompileError::TooLongForTrial) => ScriptOutcome::Stopped(Stop::Outgrown),
+            Err(CompileError::TooLongForTrial) => ScriptOutcome::Stopped(Stop::TrialExceeded),
             Err(error) => ScriptOutcome::Replied(Reply::Error(not_compiled(error).into())),
         }
     }

@@ -130,7 +130,7 @@ fn a_script_never_sees_the_memory_limit_of_a_trial() {
     for (body, caller) in hungry.into_iter().flat_map(|body| callers.map(|caller| (body, caller))) {
         let script = format!("local function f() {body} end {caller} return 1");
         let mut trial = tercet_scripts::Sandbox::new(tercet_scripts::Limits::TRIAL).unwrap();
-        assert_eq!(eval(&mut trial, &script), "Outgrown", "{script}");
+        assert_eq!(eval(&mut trial, &script), "TrialExceeded", "{script}");
         assert_eq!(eval(&mut sandbox(), &script), ":1", "{script}");
     }
 }
@@ -209,7 +209,7 @@ fn a_trial_runs_long_code_once_another_sandbox_has_compiled_it() {
         format!("{:?}", sandbox.eval(&script, &[], &[], 0, support::Data::new()))
     };
     let mut trial = tercet_scripts::Sandbox::new(tercet_scripts::Limits::TRIAL).unwrap();
-    assert_eq!(run(&mut trial), "Stopped(Outgrown)");
+    assert_eq!(run(&mut trial), "Stopped(TrialExceeded)");
     let reply = run(&mut sandbox());
     assert!(reply.contains("user_script:10002: 10000"), "{reply}");
     assert_eq!(run(&mut trial), reply);

@@ -32,7 +32,7 @@ use super::freshness::Confirmation;
 use super::gateway::{Gateway, unix_seconds};
 use super::pipeline::{Call, Disposition, Footprint, Pipeline, Slot};
 use super::routing::following::Restart;
-use super::routing::{Routing, Search, Stay};
+use super::routing::{Routing, Search, ShardHold};
 use super::slowlog::Words;
 use super::stats::CommandResult;
 use super::{Session, monitor};
@@ -181,7 +181,7 @@ pub struct Dispatcher {
 /// command counts as in flight until this is dropped.
 pub struct Permit {
     pub coordinator: Coordinator,
-    _stay: Option<Stay>,
+    _hold: Option<ShardHold>,
     _operation: Reserved,
     _turn: Option<Arc<Turn>>,
 }
@@ -284,12 +284,12 @@ impl Dispatcher {
             Err(Stop::Wait | Stop::Queue | Stop::Answer(_)) => return Poll::Pending,
         };
         let coordinator =
-            coordinator_of(&self.gateway, admitted.stay.as_ref()).with_reservation(admitted.reservation);
+            coordinator_of(&self.gateway, admitted.hold.as_ref()).with_reservation(admitted.reservation);
         Poll::Ready(Ok(Permit {
             coordinator,
             _operation: std::mem::take(&mut self.operations),
             _turn: admitted.turn,
-            _stay: admitted.stay,
+            _hold: admitted.hold,
         }))
     }
 
@@ -334,7 +334,7 @@ impl Dispatcher {
         &mut self,
         entry: &'static Entry,
         Command { mut words, behind, .. }: Command,
-        Admitted { turn, footprint, weight, reservation, stay }: Admitted,
+        Admitted { turn, footprint, weight, reservation, hold }: Admitted,
         now: Instant,
     ) {
         self.started_at = now;
@@ -359,8 +359,8 @@ impl Dispatcher {
         self.session.reply_mode.next_command();
         let caller = self.session.caller(entry);
         let needs_handle = reservation.is_some() || caller != Caller::default();
-        let is_conditional = stay.is_some() && entry.name == "exec" && self.session.watching.is_active();
-        let coordinator = coordinator_of(&self.gateway, stay.as_ref());
+        let is_conditional = hold.is_some() && entry.name == "exec" && self.session.watching.is_active();
+        let coordinator = coordinator_of(&self.gateway, hold.as_ref());
         let handle = needs_handle.then(|| coordinator.with_reservation(reservation).for_caller(caller));
         let coordinator = handle.as_ref().unwrap_or(coordinator);
         let args = Args::new(entry.name, self.session.database(), words, UnixMillis::now)
@@ -384,7 +384,7 @@ impl Dispatcher {
                 keys = call.keys.len();
                 call.is_slow |= weight > INLINE_BYTES_MAX;
                 if let Some(wait) = call.wait.take() {
-                    let (place, command) = ((coordinator, stay.as_ref()), (entry, blocking_words));
+                    let (place, command) = ((coordinator, hold.as_ref()), (entry, blocking_words));
                     let (pending, again) = block(&mut self.session, place, command, (call, *wait), now);
                     (disposition, restart) = (Disposition::Waited, again);
                     return Ok(pending);
@@ -408,10 +408,10 @@ impl Dispatcher {
         };
         let holds_up = answer.as_ref().is_ok_and(|pending| self.session.sequence.is_held_up_by(pending));
         let footprint = if holds_up { Footprint::Barrier } else { footprint };
-        if let Some(stay) = stay {
+        if let Some(hold) = hold {
             answer = answer.map(|pending| match restart {
-                Some(restart) => stay.while_blocked(pending, restart, self.gateway.clone()),
-                None => stay.until_answered(&self.session, entry, is_conditional, pending),
+                Some(restart) => hold.while_blocked(pending, restart, self.gateway.clone()),
+                None => hold.until_answered(&self.session, entry, is_conditional, pending),
             });
         }
         if let Some(command) = traced {
@@ -564,15 +564,15 @@ fn size_limits(Gateway { config, .. }: &Gateway) -> SizeLimits {
     }
 }
 
-fn coordinator_of<'a>(gateway: &'a Gateway, stay: Option<&'a Stay>) -> &'a Coordinator {
-    stay.map_or(&gateway.coordinator, |stay| stay.guard.coordinator())
+fn coordinator_of<'a>(gateway: &'a Gateway, hold: Option<&'a ShardHold>) -> &'a Coordinator {
+    hold.map_or(&gateway.coordinator, |hold| hold.guard.coordinator())
 }
 
 /// Starts a call that may block. In a sharded cluster it also returns the means to start the call
 /// again, in case its shard leaves.
 fn block(
     session: &mut Session,
-    (coordinator, stay): (&Coordinator, Option<&Stay>),
+    (coordinator, hold): (&Coordinator, Option<&ShardHold>),
     (entry, words): (&'static Entry, Vec<Bytes>),
     (call, mut wait): (tercet_commands::Call, Wait),
     now: Instant,
@@ -580,13 +580,13 @@ fn block(
     let blocked = session.blocked.insert(Blocked::begin(&mut wait, session.interrupted.take(), now));
     let (account, client) = (session.account.clone(), session.client.clone());
     let id = session.sequence.id.take().filter(|id| id.key().is_some());
-    let (Some(stay), Some(Handler::Call(parse))) = (stay, entry.spec.run) else {
+    let (Some(hold), Some(Handler::Call(parse))) = (hold, entry.spec.run) else {
         let call = guard(account, entry, words, call);
         return (tercet_runner::blocking::start(coordinator, call, id, wait, client.unblocked()), None);
     };
     let (blocked, call) = (blocked.clone(), guard(account.clone(), entry, words.clone(), call));
     let pending =
-        tercet_runner::blocking::start(coordinator, call, id.clone(), wait, stay.unblocked(client.clone()));
+        tercet_runner::blocking::start(coordinator, call, id.clone(), wait, hold.unblocked(client.clone()));
     let args = Args::new(entry.name, session.database(), words[entry.words..].to_vec(), UnixMillis::now)
         .within(tercet_runner::limits(coordinator))
         .in_resp3(session.is_resp3());

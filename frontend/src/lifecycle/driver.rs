@@ -288,7 +288,7 @@ impl Driver {
             self.peers.contacts.judge(Workers { hear_active, ..self.workers }, now);
             while self.reconcile(&ring, now) {}
             self.place(&ring);
-            self.agree_on_keeping(now);
+            self.reconcile_retention(now);
         }
         self.serve_clients(now);
         self.examine(now);

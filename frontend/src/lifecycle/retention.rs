@@ -58,7 +58,7 @@ impl PeerRetention {
 impl Driver {
     /// Records the retention settings in the other frontends' reports, and applies the ones that keep the most data to
     /// eviction and the archive.
-    pub(super) fn agree_on_keeping(&mut self, now: Duration) {
+    pub(super) fn reconcile_retention(&mut self, now: Duration) {
         let own = of(&self.shared.config);
         // The leader of several shards lists the frontends that this one does not poll.
         let listed = self.placement.frontends.iter().filter(|it| it.incarnation != self.me.0);

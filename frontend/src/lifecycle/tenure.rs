@@ -31,7 +31,7 @@ use super::{RETRY, Shared};
 const LAST_COPIES_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time that a new tenure's links to the workers get to connect. Until then their silence does not count
 /// against this frontend, or on busy workers the shard would move from one frontend to the next for ever.
-const LINKING: Duration = Duration::from_secs(2);
+const LINK_GRACE: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 pub(super) struct State {
@@ -104,7 +104,7 @@ impl Held {
     }
 
     pub(super) fn is_linking(&self) -> bool {
-        self.began.elapsed() < LINKING
+        self.began.elapsed() < LINK_GRACE
     }
 
     /// Checks whether the shard makes progress, and updates its watchdog. Call it at every tick. It does not return

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use smallvec::smallvec;
 
-use self::shape::{Print, Shape};
+use self::shape::{ItemHash, Shape};
 use super::elements::{Buffer, Trees, Visitor};
 use super::rope::CHUNK_BYTES;
 use super::{Collection, Damaged, Edits};
@@ -102,19 +102,19 @@ impl Bloom {
 
     /// Loads, in one go, the pages of the filter that testing or adding these items will need.
     pub fn prefetch(&self, items: &[Bytes]) {
-        let probes = |print| self.shape.layers.iter().flat_map(move |layer| layer.probes(print));
-        let probes = items.iter().map(|item| Print::of(item)).flat_map(probes);
+        let probes = |hash| self.shape.layers.iter().flat_map(move |layer| layer.probes(hash));
+        let probes = items.iter().map(|item| ItemHash::of(item)).flat_map(probes);
         self.chunks.prefetch(probes.map(|(number, _)| number.to_be_bytes()).take(PREFETCHED_CHUNKS_MAX));
     }
 
     pub fn may_contain(&self, item: &[u8]) -> bool {
-        self.has(Print::of(item))
+        self.has(ItemHash::of(item))
     }
 
-    fn has(&self, print: Print) -> bool {
+    fn has(&self, hash: ItemHash) -> bool {
         spend(self.layer_count());
         self.shape.layers.iter().rev().any(|layer| {
-            layer.probes(print).all(|(number, mut bits)| {
+            layer.probes(hash).all(|(number, mut bits)| {
                 let chunk = self.chunk(&number.to_be_bytes());
                 bits.all(|bit| chunk[usize::from(bit / 8)] & (1 << (bit % 8)) != 0)
             })
@@ -128,15 +128,15 @@ impl Bloom {
     /// Adds an item, and returns whether it is new. If the filter may contain the item already, nothing changes. Fails
     /// if the filter is full and cannot grow.
     pub fn insert(&mut self, item: &[u8]) -> Result<bool, BloomError> {
-        let print = Print::of(item);
-        if self.has(print) {
+        let hash = ItemHash::of(item);
+        if self.has(hash) {
             return Ok(false);
         }
         if self.len >= self.capacity() {
             self.shape = Arc::new(self.shape.grown()?);
             self.edits.put(HEADER, &self.header());
         }
-        for (number, bits) in self.shape.newest().probes(print) {
+        for (number, bits) in self.shape.newest().probes(hash) {
             self.edit(&number.to_be_bytes(), &bits.flat_map(u16::to_be_bytes).collect::<Buffer>());
         }
         self.edit(LEN, &(self.len + 1).to_be_bytes());

@@ -27,9 +27,9 @@ const HEADROOM: f64 = 0.7;
 
 /// The hash of an item. Stored bits depend on it and on [`Layer::probes`], so neither may change.
 #[derive(Clone, Copy)]
-pub(super) struct Print([u8; 16]);
+pub(super) struct ItemHash([u8; 16]);
 
-impl Print {
+impl ItemHash {
     pub(super) fn of(item: &[u8]) -> Self {
         Self(xxh3_128(item).to_le_bytes())
     }
@@ -73,12 +73,12 @@ impl Layer {
 
     /// Returns where the item with this hash lies in the layer: the number of its chunk in each region, with the
     /// positions of its bits in that chunk.
-    pub(super) fn probes(self, print: Print) -> impl Iterator<Item = (u32, impl Iterator<Item = u16>)> {
+    pub(super) fn probes(self, hash: ItemHash) -> impl Iterator<Item = (u32, impl Iterator<Item = u16>)> {
         (0..self.regions).map(move |region| {
             let first = self.first_chunk + region * self.region_chunks;
             let (seed, width) = (first << 8, CHUNK_BITS / self.slices);
-            let bit = move |slice| (slice * width + print.draw(seed + 1 + slice, width)) as u16;
-            ((first + print.draw(seed, self.region_chunks)) as u32, (0..self.slices).map(bit))
+            let bit = move |slice| (slice * width + hash.draw(seed + 1 + slice, width)) as u16;
+            ((first + hash.draw(seed, self.region_chunks)) as u32, (0..self.slices).map(bit))
         })
     }
 }

@@ -41,7 +41,7 @@ use self::gauges::Gauges;
 pub use self::gauges::export_metrics;
 use self::readers::Readers;
 pub use self::readers::{Cursor, Fingerprint, Mark, ReaderStatus};
-pub use self::reading::{Change, Reading, Unreadable};
+pub use self::reading::{Change, SpoolReader, Unreadable};
 pub use self::sites::{OpenSpool, SpoolEnd};
 use self::spool::Index;
 use crate::objects::TrackId;

@@ -21,7 +21,7 @@ pub struct Unreadable(pub &'static str);
 const DAMAGED: Unreadable = Unreadable("a frame of the spool is damaged or deleted");
 
 /// Reads the spool's changes in order for one second site, and holds its position and its present frame.
-pub struct Reading {
+pub struct SpoolReader {
     cursor: Cursor,
     /// The unread records of the cursor's frame. Empty until that frame is loaded.
     records: VecDeque<Record>,
@@ -33,7 +33,7 @@ pub struct Reading {
     read: Fingerprint,
 }
 
-impl Reading {
+impl SpoolReader {
     pub fn new(cursor: Cursor) -> Self {
         let (loaded, read) = Default::default();
         Self { cursor, records: VecDeque::new(), frame_bytes: 0, loaded, read }

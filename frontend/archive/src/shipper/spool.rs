@@ -52,7 +52,7 @@ const CLUSTER_ID_ATTEMPTS: usize = 50;
 /// deleted. A successor continues from it.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct Index {
-    /// The cluster's random id, which its archive records in [`crate::objects::Owner`]. Only the id in the
+    /// The cluster's random id, which its archive records in [`crate::objects::ArchiveIdentity`]. Only the id in the
     /// index of the unsharded spool counts.
     pub(super) id: u64,
     /// The number of the *run* to which the spool's frames belong, or 0 before the first. A run is a stretch of

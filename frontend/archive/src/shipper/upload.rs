@@ -12,7 +12,8 @@ use super::spool::{FRAMES_AT_ONCE, Index};
 use super::upkeep::weight;
 use crate::frame::Frame;
 use crate::objects::{
-    self, Head, LogObject, OBJECT_BYTES, OWNER, Owner, SHARDED_FORMAT, TrackId, UNSHARDED_FORMAT, head_name,
+    self, ArchiveIdentity, Head, LogObject, OBJECT_BYTES, OWNER, SHARDED_FORMAT, TrackId, UNSHARDED_FORMAT,
+    head_name,
 };
 use crate::store::Store;
 
@@ -38,14 +39,16 @@ impl Shipper {
         let format = if own.period == 0 { UNSHARDED_FORMAT } else { SHARDED_FORMAT };
         let mut owner = store.get(OWNER).await?;
         if owner.is_none() {
-            store.put_if_absent(OWNER, objects::encode(&Owner { format, id })).await?;
+            store.put_if_absent(OWNER, objects::encode(&ArchiveIdentity { format, id })).await?;
             owner = store.get(OWNER).await?;
         }
-        let owner =
-            objects::decode::<Owner>(OWNER, &owner.context("the archive does not keep its objects")?)?;
+        let owner = objects::decode::<ArchiveIdentity>(
+            OWNER,
+            &owner.context("the archive does not keep its objects")?,
+        )?;
         ensure!(owner.known_id()? == id, "it is the archive of another cluster: choose a new location");
         if owner.format < format {
-            store.put(OWNER, vec![objects::encode(&Owner { format, id })]).await?;
+            store.put(OWNER, vec![objects::encode(&ArchiveIdentity { format, id })]).await?;
         }
         let fits = |other: TrackId| other.period < own.period || TrackId { nth: own.nth, ..other } == own;
         ensure!(

@@ -37,7 +37,8 @@ impl Bucket {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let backoff = BackoffConfig { max_backoff: Duration::from_secs(1), ..BackoffConfig::default() };
         let retry = RetryConfig { backoff, max_retries: 12, retry_timeout: Duration::from_secs(40) };
-        let (mut builder, mut patience) = (AmazonS3Builder::new().with_retry(retry), DEFAULT_READ_TIMEOUT);
+        let (mut builder, mut read_timeout) =
+            (AmazonS3Builder::new().with_retry(retry), DEFAULT_READ_TIMEOUT);
         let mut options = ClientOptions::new().with_allow_http(true).with_timeout_disabled();
         for (name, value) in variables {
             let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
@@ -51,7 +52,8 @@ impl Bucket {
                 }
                 Ok(Key::Client(ClientConfigKey::ReadTimeout)) => {
                     let parsed = humantime::parse_duration(value).ok().filter(|time| !time.is_zero());
-                    patience = parsed.with_context(|| format!("{name} must be a duration such as 90s"))?;
+                    read_timeout =
+                        parsed.with_context(|| format!("{name} must be a duration such as 90s"))?;
                 }
                 Ok(key) => {
                     check(&name, key, value)?;
@@ -64,9 +66,10 @@ impl Bucket {
             }
         }
         let open = || {
-            let transport = Transport { client: connector.connect(&options)?, patience };
+            let transport = Transport { client: connector.connect(&options)?, read_timeout };
             // Requests for a role's credentials keep the library's own transport.
-            let builder = builder.with_bucket_name(name).with_client_options(options.with_timeout(patience));
+            let builder =
+                builder.with_bucket_name(name).with_client_options(options.with_timeout(read_timeout));
             let credentials = builder.clone().build()?.credentials().clone();
             let builder = builder.with_credentials(credentials).with_http_connector(transport);
             builder.clone().build().map(|client| Self { client, builder })

@@ -46,7 +46,7 @@ fn is_path(name: &str) -> bool {
     Path::parse(name).is_ok_and(|path| path.as_ref() == name)
 }
 
-pub(super) fn mend(xml: &str) -> anyhow::Result<String> {
+pub(super) fn sanitize(xml: &str) -> anyhow::Result<String> {
     let is_listing = ["ListBucket", "ListObjects"].iter().any(|root| xml.contains(root));
     ensure!(is_listing, "the answer is no S3 listing: {xml}");
     // A name may have a zero byte, which XML forbids.

@@ -26,7 +26,7 @@ pub(super) struct Transport {
     /// The underlying HTTP client, which sets no time limit for a whole request.
     pub(super) client: HttpClient,
     /// The time for which the S3 server may be silent before a request fails.
-    pub(super) patience: Duration,
+    pub(super) read_timeout: Duration,
 }
 
 impl HttpConnector for Transport {
@@ -41,9 +41,9 @@ impl HttpService for Transport {
         let is_listing = request.uri().query().is_some_and(|query| query.contains("list-type="));
         let is_upload = request.method() == Method::PUT;
         let pieces = request.body().content_length().div_ceil(BYTES_PER_TIMEOUT).max(1);
-        let answer = within(self.patience.saturating_mul(pieces as u32), self.client.execute(request));
+        let answer = within(self.read_timeout.saturating_mul(pieces as u32), self.client.execute(request));
         let (mut head, body) = answer.await??.into_parts();
-        let mut body = watched(body, self.patience);
+        let mut body = watched(body, self.read_timeout);
         // The archive needs neither header, but object_store wants a well-formed Last-Modified, and an ETag
         // after each upload.
         head.headers.remove(LAST_MODIFIED);
@@ -58,8 +58,10 @@ impl HttpService for Transport {
             let text = || String::from_utf8_lossy(&bytes);
             let bytes: Bytes = match head.status {
                 // object_store would repeat it, like any 5xx.
-                StatusCode::NOT_IMPLEMENTED => return Err(lasting(format!("{}: {}", head.status, text()))),
-                StatusCode::OK if is_listing => listing::mend(&text()).map_err(lasting)?.into(),
+                StatusCode::NOT_IMPLEMENTED => {
+                    return Err(permanent_error(format!("{}: {}", head.status, text())));
+                }
+                StatusCode::OK if is_listing => listing::sanitize(&text()).map_err(permanent_error)?.into(),
                 // A server over a file system may say this of a prefix without objects.
                 StatusCode::NOT_FOUND if is_listing && text().contains(">NoSuchKey<") => {
                     head.status = StatusCode::OK;
@@ -74,11 +76,11 @@ impl HttpService for Transport {
     }
 }
 
-/// Wraps a response body so that reading it fails if no data arrives for `patience`, or if it
+/// Wraps a response body so that reading it fails if no data arrives for `read_timeout`, or if it
 /// exceeds [`OBJECT_BYTES_MAX`].
-fn watched(body: HttpResponseBody, patience: Duration) -> HttpResponseBody {
+fn watched(body: HttpResponseBody, read_timeout: Duration) -> HttpResponseBody {
     let frames = stream::try_unfold(Limited::new(body, OBJECT_BYTES_MAX), move |mut body| async move {
-        let frame = within(patience, body.frame()).await?.transpose();
+        let frame = within(read_timeout, body.frame()).await?.transpose();
         let frame = frame.map_err(|error| HttpError::new_boxed(HttpErrorKind::Interrupted, error))?;
         Ok(frame.map(|frame| (frame, body)))
     });
@@ -93,6 +95,6 @@ async fn within<T>(time: Duration, work: impl Future<Output = T>) -> Result<T, H
 }
 
 /// Wraps `error` as a permanent HTTP error, after which object_store does not retry the request.
-fn lasting(error: impl std::fmt::Display) -> HttpError {
+fn permanent_error(error: impl std::fmt::Display) -> HttpError {
     HttpError::new_boxed(HttpErrorKind::Unknown, format!("{error:#}").into())
 }

@@ -20,7 +20,7 @@ use tercet_core::transactions::record::{Position, Redo};
 
 use self::cluster::{Cluster, State, key, restore, store, verify};
 use crate::objects::{self, OWNER};
-use crate::shipper::Reading;
+use crate::shipper::SpoolReader;
 use crate::store::errors::without_secrets;
 use crate::{Catalog, EventKind, Location};
 
@@ -151,7 +151,7 @@ async fn a_second_site_reads_on_through_a_gap_of_the_archive() {
     let (path, owner) = (dir.path().join(OWNER), fs::read(dir.path().join(OWNER)).unwrap());
     fs::write(&path, "").unwrap();
     let read = async {
-        let mut reading = Reading::new(shipper.open().await.add("site", "", &[]).await.unwrap().0);
+        let mut reading = SpoolReader::new(shipper.open().await.add("site", "", &[]).await.unwrap().0);
         for nth in 0..4 {
             let (key, value) =
                 (key(&nth.to_string()), Content::string(noise(Cluster::BACKLOG_BYTES / 3), None));

@@ -35,7 +35,7 @@ const IN_DOUBT_MAX: usize = 64;
 /// The most pages that are read concurrently, kept below the limit at which workers refuse them.
 const PAGES_AT_ONCE: usize = 16;
 
-static PLACES: Semaphore = Semaphore::const_new(PAGES_AT_ONCE);
+static PAGE_READ_PERMITS: Semaphore = Semaphore::const_new(PAGES_AT_ONCE);
 /// Rotates which workers are asked.
 static TURN: AtomicUsize = AtomicUsize::new(0);
 
@@ -85,7 +85,7 @@ pub(super) async fn at_workers(
 ) -> Result<Merged, OpError> {
     let Overlay { filter, now, .. } = *overlay;
     // Never an error: nobody closes it.
-    let _place = PLACES.acquire().await;
+    let _permit = PAGE_READ_PERMITS.acquire().await;
     let view = View::of(cluster.formed().ok_or(OpError::STARTING)?);
     let (from, partitions) = pages::rest_of(cluster.partitions, from);
     let request = with_filter(pages::request(from, partitions, limit), filter);

@@ -17,13 +17,13 @@ pub(super) struct Reading {
     wait: Option<Wait>,
     /// The maximum number of entries to return from each stream.
     count: usize,
-    member: Option<Member>,
+    member: Option<GroupReader>,
     streams: Vec<Wanted>,
 }
 
 /// The group and consumer for which XREADGROUP reads, with the options that only this command has.
 #[derive(Clone, Debug)]
-pub(super) struct Member {
+pub(super) struct GroupReader {
     pub(super) group: Bytes,
     pub(super) consumer: Bytes,
     /// Whether delivered entries stay pending until they are acknowledged. NOACK turns that off.
@@ -39,12 +39,12 @@ struct Wanted {
     at: usize,
     /// The position to read from, or the error in its id. The error is deferred because Redis checks the key
     /// first.
-    from: Result<From, CommandError>,
+    from: Result<ReadPosition, CommandError>,
 }
 
 /// The position in a stream from which XREAD or XREADGROUP reads.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum From {
+pub(super) enum ReadPosition {
     After(StreamId),
     /// `$`: read only the entries that are added after the command arrives.
     End,
@@ -90,7 +90,8 @@ impl Reading {
                  specified."
             )));
         }
-        let member = names.map(|(group, consumer)| Member { group, consumer, acknowledges, claim_after_ms });
+        let member =
+            names.map(|(group, consumer)| GroupReader { group, consumer, acknowledges, claim_after_ms });
         if grouped && member.is_none() {
             return Err(CommandError::text("ERR Missing GROUP option for XREADGROUP"));
         }
@@ -102,7 +103,7 @@ impl Reading {
             if at == keys.len() {
                 keys.push(args.key(name.clone())?);
             }
-            streams.push(Wanted { at, from: From::parse(id, grouped) });
+            streams.push(Wanted { at, from: ReadPosition::parse(id, grouped) });
         }
         let awaited = member
             .as_ref()
@@ -124,7 +125,7 @@ impl Reading {
             let mut reading = self.clone();
             reading.settle(view)?;
             reading.follow_bookmark();
-            Ok(reading.look(view)?.unwrap_or(Reply::NullArray))
+            Ok(reading.read_streams(view)?.unwrap_or(Reply::NullArray))
         });
         read.wait = wait.map(Box::new);
         read.unwatched()
@@ -140,10 +141,10 @@ impl Reading {
             }
             let last_id = stream.map_or(StreamId::MIN, |stream| stream.counters().last_id);
             wanted.from = Ok(match wanted.from.clone()? {
-                From::End => From::After(last_id),
-                From::Last => {
+                ReadPosition::End => ReadPosition::After(last_id),
+                ReadPosition::Last => {
                     let last = stream.and_then(Stream::last);
-                    From::After(last.and_then(|entry| entry.id.previous()).unwrap_or(last_id))
+                    ReadPosition::After(last.and_then(|entry| entry.id.previous()).unwrap_or(last_id))
                 }
                 from => from,
             });
@@ -154,15 +155,16 @@ impl Reading {
     /// Makes a blocked reader continue from the positions of its first run, which the bookmark keeps.
     fn follow_bookmark(&mut self) {
         let Some(Wait { bookmark: Some(bookmark), .. }) = &self.wait else { return };
-        let position = |wanted: &Wanted| if let Ok(From::After(id)) = wanted.from { Some(id) } else { None };
+        let position =
+            |wanted: &Wanted| if let Ok(ReadPosition::After(id)) = wanted.from { Some(id) } else { None };
         let positions = bookmark.get_or_init(|| self.streams.iter().map_while(position).collect());
         for (wanted, id) in self.streams.iter_mut().zip(positions) {
-            wanted.from = Ok(From::After(*id));
+            wanted.from = Ok(ReadPosition::After(*id));
         }
     }
 
     /// Reads all requested streams, and returns a reply with those that have entries, or `None` if none has.
-    fn look(&self, view: &mut View<'_>) -> Result<Option<Reply>, CommandError> {
+    fn read_streams(&self, view: &mut View<'_>) -> Result<Option<Reply>, CommandError> {
         let mut found = Vec::new();
         for Wanted { at, from } in &self.streams {
             let from = from.clone()?;
@@ -183,7 +185,7 @@ impl Reading {
     }
 }
 
-impl Member {
+impl GroupReader {
     fn check(&self, stream: Option<&Stream>, key: &Key) -> Result<(), CommandError> {
         if stream.is_some_and(|stream| stream.group(&self.group).is_some()) {
             return Ok(());
@@ -195,7 +197,7 @@ impl Member {
     }
 }
 
-impl From {
+impl ReadPosition {
     fn parse(word: &[u8], grouped: bool) -> Result<Self, CommandError> {
         match (word, grouped) {
             (b"$", false) => Ok(Self::End),

@@ -14,7 +14,7 @@ pub(super) enum References {
     /// The deleted entry is also removed from the pending entries of all groups.
     Delete,
     /// The entry is deleted only if all groups have read and acknowledged it.
-    Respect,
+    OnlyAcked,
 }
 
 impl References {
@@ -23,7 +23,7 @@ impl References {
         if given.is_some() {
             return false;
         }
-        let words = [("keepref", Self::Keep), ("delref", Self::Delete), ("acked", Self::Respect)];
+        let words = [("keepref", Self::Keep), ("delref", Self::Delete), ("acked", Self::OnlyAcked)];
         *given = words.into_iter().find(|(word, _)| args.take_keyword(word)).map(|(_, option)| option);
         given.is_some()
     }
@@ -40,7 +40,7 @@ impl References {
                 }
                 true
             }
-            Self::Respect => stream
+            Self::OnlyAcked => stream
                 .groups()
                 .all(|group| id <= group.last_delivered_id && stream.pending(group.number, id).is_none()),
         }

@@ -46,7 +46,7 @@ impl Trim {
             _ if !self.is_approximate => surplus,
             References::Keep => in_whole_nodes(stream, limits, surplus, limit.min(surplus)),
             // These options treat entries one by one, so only the limit is rounded to whole nodes.
-            References::Delete | References::Respect => in_whole_nodes(stream, limits, surplus, limit),
+            References::Delete | References::OnlyAcked => in_whole_nodes(stream, limits, surplus, limit),
         };
         match self.references {
             _ if count == 0 => {}
@@ -55,7 +55,7 @@ impl Trim {
                 release_first(stream, count);
                 stream.trim(count);
             }
-            References::Respect => {
+            References::OnlyAcked => {
                 // With MAXLEN, later entries go in place of those that must stay.
                 let among = if matches!(self.keep, Keep::Len(_)) { len } else { surplus };
                 acknowledged(stream, among, count).into_iter().rev().for_each(|run| stream.trim_ranks(run));

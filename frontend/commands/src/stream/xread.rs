@@ -2,7 +2,7 @@
 
 use tercet_common::value::{Stream, StreamId};
 
-use super::reading::{From, Reading};
+use super::reading::{ReadPosition, Reading};
 use super::reply;
 use crate::{
     Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeyPlace, KeySpec, Keys, Property, Reply,
@@ -33,8 +33,8 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
 }
 
 /// Returns the replies for up to `count` entries after the id in `from`, or `None` if there are none.
-pub(super) fn entries(stream: &Stream, from: From, count: usize) -> Option<Vec<Reply>> {
-    let From::After(id) = from else { return None };
+pub(super) fn entries(stream: &Stream, from: ReadPosition, count: usize) -> Option<Vec<Reply>> {
+    let ReadPosition::After(id) = from else { return None };
     let entries: Vec<Reply> =
         stream.range(id.next()?..=StreamId::MAX).take(count).map(reply::entry).collect();
     (!entries.is_empty()).then_some(entries)

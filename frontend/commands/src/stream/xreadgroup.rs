@@ -4,7 +4,7 @@
 use tercet_common::UnixMillis;
 use tercet_common::value::{Consumer, Pending, Stream, StreamEntry, StreamId};
 
-use super::reading::{From, Member, Reading};
+use super::reading::{GroupReader, ReadPosition, Reading};
 use super::xclaim::is_idle;
 use super::{one_more, progress, reply};
 use crate::{
@@ -42,14 +42,14 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
 /// no new entries. The group must exist.
 pub(super) fn entries(
     stream: &mut Stream,
-    member: &Member,
-    from: From,
+    member: &GroupReader,
+    from: ReadPosition,
     count: usize,
     now: UnixMillis,
 ) -> Option<Vec<Reply>> {
     let group = stream.group(&member.group)?.number;
     let consumer = stream.see_consumer(group, &member.consumer, now);
-    if let From::After(id) = from {
+    if let ReadPosition::After(id) = from {
         return Some(history(stream, &consumer, id, count, now));
     }
     let mut found =
@@ -119,7 +119,7 @@ fn history(
 
 fn new_entries(
     stream: &mut Stream,
-    member: &Member,
+    member: &GroupReader,
     consumer: &Consumer,
     count: usize,
     now: UnixMillis,

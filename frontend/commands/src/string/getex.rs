@@ -23,13 +23,13 @@ pub(super) static GETEX: Command = Command {
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {
     let key = args.next_key()?;
-    let mut ttl = TtlOption::Unsaid;
+    let mut ttl = TtlOption::Unset;
     while !args.is_empty() {
         if !ttl.take_word(&mut args, "PERSIST", TtlOption::Persist)? && !ttl.take_deadline(&mut args)? {
             return Err(CommandError::SYNTAX);
         }
     }
-    if ttl == TtlOption::Unsaid {
+    if ttl == TtlOption::Unset {
         return Ok(Call::read(key, |view| Ok(Reply::bulk_or_null(view.string(0)?))));
     }
     // As in Redis, a missing key is answered before an invalid expiry is reported.

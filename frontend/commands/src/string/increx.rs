@@ -75,7 +75,7 @@ type ApplyIncrement = Box<dyn Fn(Option<Bytes>) -> Result<(Option<String>, [Repl
 
 impl Options {
     fn parse(args: &mut Args) -> Result<(Self, TtlOption), CommandError> {
-        let (mut options, mut ttl) = (Self::default(), TtlOption::Unsaid);
+        let (mut options, mut ttl) = (Self::default(), TtlOption::Unset);
         while !args.is_empty() {
             let has_value = args.len() > 1;
             if has_value && options.increment.is_none() && args.take_keyword("BYINT") {
@@ -93,7 +93,7 @@ impl Options {
             } else if !options.keeps_expiry && args.take_keyword("ENX") {
                 options.keeps_expiry = true;
             } else {
-                let is_known = ttl == TtlOption::Unsaid
+                let is_known = ttl == TtlOption::Unset
                     && (ttl.take_word(args, "PERSIST", TtlOption::Persist)? || ttl.take_deadline(args)?);
                 if !is_known {
                     return Err(CommandError::SYNTAX);

@@ -36,7 +36,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
         keys.push(args.next_key()?);
         values.push(args.next_bytes()?);
     }
-    let (mut must_exist, mut ttl) = (None, TtlOption::Unsaid);
+    let (mut must_exist, mut ttl) = (None, TtlOption::Unset);
     while !args.is_empty() {
         let is_known = take_presence(&mut args, &mut must_exist)?
             || ttl.take_word(&mut args, "KEEPTTL", TtlOption::Keep)?

@@ -76,7 +76,7 @@ struct Options {
 impl Options {
     fn parse(args: &mut Args) -> Result<(Self, TtlOption), CommandError> {
         let mut options = Self::default();
-        let mut ttl = TtlOption::Unsaid;
+        let mut ttl = TtlOption::Unset;
         while !args.is_empty() {
             if args.take_keyword("GET") {
                 options.get = true;

@@ -7,18 +7,18 @@ use tercet_commands::testing::Store;
 use tercet_commands::{Entry, Limits, Random, rdb};
 use tercet_common::value::{Open, Rope, Stream, StreamId};
 use tercet_common::{UnixMillis, Value};
-use tercet_effects::{Abilities, Omission, push_to_file, push_whole};
+use tercet_effects::{FollowerFeatures, Omission, push_to_file, push_whole};
 use tercet_harness::resp::Reply;
 
 use self::replica::Replica;
 use self::source::{HASH, JSON, LIST, Mix, SET, SORTED_SET, STREAM, STRING, Source, commands, explore};
 
-const ALL: Abilities = Abilities { field_expiry: true, json: true };
+const ALL: FollowerFeatures = FollowerFeatures { field_expiry: true, json: true };
 const REDIS_TYPES: [Mix; 6] = [STRING, HASH, SET, SORTED_SET, LIST, STREAM];
 
 /// Describes a value as a sorted list of strings, for comparing a source with its follower. The list leaves
 /// out details that a follower with these abilities cannot reproduce.
-fn facts(value: &Value, abilities: Abilities) -> Vec<String> {
+fn facts(value: &Value, abilities: FollowerFeatures) -> Vec<String> {
     let mut facts = match value {
         Value::Hash(hash) => Vec::from_iter(hash.iter(UnixMillis(0)).map(|(name, field)| {
             format!("{:?}", (name, field.value, field.expires_at.filter(|_| abilities.field_expiry)))
@@ -162,7 +162,7 @@ fn omissions_are_reported() {
         (stream, "xadd k idmp p m * f v", Omission::StreamIdempotence),
         (stream, "xnack k g fail ids 1 1", Omission::NackedEntries),
     ] {
-        let (mut source, none) = (Source::default(), Abilities::default());
+        let (mut source, none) = (Source::default(), FollowerFeatures::default());
         source.run(setup);
         let step = source.run(edit);
         let (effects, reported) = step.effects(none);

@@ -5,14 +5,14 @@ use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use tercet_commands::rdb;
-use tercet_effects::{Abilities, push_command};
+use tercet_effects::{FollowerFeatures, push_command};
 use tercet_harness::peer::Peer;
 use tercet_harness::redis::{PROGRAM, Redis};
 use tercet_harness::resp::{Decoder, Reply};
 use tercet_harness::tools::skip_without;
 
 pub(crate) struct Replica {
-    pub(crate) abilities: Abilities,
+    pub(crate) abilities: FollowerFeatures,
     client: Peer,
     link: TcpStream,
     decoder: Decoder,
@@ -23,11 +23,11 @@ pub(crate) struct Replica {
 impl Replica {
     /// Starts a redis-server, makes it a replica of the test, and sends it a snapshot. `items` returns the
     /// snapshot's encoded keys. Returns `None` if the test is to be skipped because Redis is not installed.
-    pub(crate) fn start(items: impl FnOnce(Abilities) -> Vec<u8>) -> Option<Self> {
+    pub(crate) fn start(items: impl FnOnce(FollowerFeatures) -> Vec<u8>) -> Option<Self> {
         let redis = (!skip_without(PROGRAM)).then(|| Redis::start(&[]).expect("Redis starts"))?;
         let mut client = redis.connect().expect("a connection");
         let info = client.call(&["info", "server"]).expect("a reply").expect_text();
-        let abilities = Abilities { field_expiry: info.contains("redis_version:8"), json: false };
+        let abilities = FollowerFeatures { field_expiry: info.contains("redis_version:8"), json: false };
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let port = listener.local_addr().expect("an address").port().to_string();
         client.call(&["replicaof", "127.0.0.1", &port]).expect("a reply");

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use tercet_commands::testing::{Store, words};
 use tercet_commands::{Entry, Random};
 use tercet_common::value::Open;
-use tercet_effects::{Abilities, Omission, push_command, push_edit, push_whole};
+use tercet_effects::{FollowerFeatures, Omission, push_command, push_edit, push_whole};
 use tercet_harness::resp::{Decoder, Reply};
 
 #[derive(Default)]
@@ -39,7 +39,7 @@ impl Source {
 }
 
 impl ExecutedTransaction {
-    pub(crate) fn effects(&self, abilities: Abilities) -> (Vec<u8>, Option<Omission>) {
+    pub(crate) fn effects(&self, abilities: FollowerFeatures) -> (Vec<u8>, Option<Omission>) {
         let mut out = Vec::new();
         let omission = match (&self.before, &self.after, &self.edits) {
             (Some(before), Some(after), Some(edits)) => {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use prost::Message;
 use tercet_archive::shipper::{
-    Change, Cursor, Fingerprint, Mark, ReaderStatus, Reading, Shipper, SpoolEnd, Unreadable,
+    Change, Cursor, Fingerprint, Mark, ReaderStatus, Shipper, SpoolEnd, SpoolReader, Unreadable,
 };
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, Database, Key, KeyHash, PartitionId, Row, RowId, UnixMillis};
@@ -28,7 +28,7 @@ use super::link::{Sent, SiteLink};
 use super::pages::{self, Page, Pages};
 use super::{End, SiteRequest, add_reader, move_to, sent_fingerprint};
 use crate::dialect::{CHUNK_BYTES, command};
-use crate::feed::{Out, Stop};
+use crate::feed::{FollowerSender, Stop};
 use crate::lineage::{self, Admission, keeps_data};
 use crate::site::{Site, new_cursor};
 use crate::stream::RETRY_AFTER;
@@ -92,8 +92,8 @@ pub(super) struct Feed<'a> {
     link: &'a SiteLink,
     /// The sending end of the importer's connection. It is locked for each whole command, so that commands do not
     /// interleave.
-    sender: &'a Mutex<&'a Out>,
-    reading: Reading,
+    sender: &'a Mutex<&'a FollowerSender>,
+    reading: SpoolReader,
     /// The spool's end when it was last refreshed.
     end: SpoolEnd,
     /// The source's databases at the cursor of `reading`.
@@ -125,7 +125,7 @@ impl<'a> Feed<'a> {
         own: &'a Site,
         link: &'a SiteLink,
         SiteRequest { hello, page_keys_max, .. }: SiteRequest,
-        sender: &'a Mutex<&'a Out>,
+        sender: &'a Mutex<&'a FollowerSender>,
         admitted: impl FnOnce(bool),
     ) -> Result<Self, End> {
         let (coordinator, spool, site) = (own.coordinator(), &*link.spool, (&*link.identity, &*link.host));
@@ -180,7 +180,7 @@ impl<'a> Feed<'a> {
             own,
             link,
             sender,
-            reading: Reading::new(cursor_of(&place)),
+            reading: SpoolReader::new(cursor_of(&place)),
             end: spool.refresh().await,
             layout: layout.ok_or_else(|| End::Refused("the site's place is damaged".to_owned()))?,
             steps: Vec::new(),

@@ -28,7 +28,7 @@ pub(super) struct Sent {
 }
 
 #[derive(Default)]
-pub(super) struct Heard {
+pub(super) struct ImporterState {
     /// The number of frames that the site has stored.
     acknowledged: u64,
     /// The frames that were sent to the site and are not acknowledged yet, oldest first.
@@ -47,7 +47,7 @@ pub struct SiteLink {
     pub(super) spool: Arc<Shipper>,
     connected_at: UnixMillis,
     /// The importer's acknowledgements and requests so far. Each message from the importer wakes the receivers.
-    pub(super) heard: watch::Sender<Heard>,
+    pub(super) heard: watch::Sender<ImporterState>,
 }
 
 impl SiteLink {

@@ -32,7 +32,7 @@ use tokio::time::{sleep, timeout};
 use self::feed::Feed;
 pub use self::link::SiteLink;
 use crate::dialect::command;
-use crate::feed::{Out, SILENCE_MAX, Stop};
+use crate::feed::{FollowerSender, SILENCE_MAX, Stop};
 use crate::site::Site;
 
 const IDENTITY_BYTES_MAX: usize = 256;
@@ -136,7 +136,7 @@ pub(crate) async fn run(
     own: Site,
     link: Arc<SiteLink>,
     request: SiteRequest,
-    out: Out,
+    out: FollowerSender,
     admitted: impl FnOnce(bool),
 ) {
     let (sender, mut heard) = (Mutex::new(&out), link.heard.subscribe());

@@ -24,7 +24,7 @@ use super::batch_size::BatchSize;
 use super::intake::Intake;
 use super::state::{Stage, State};
 use crate::mirror::Lag;
-use crate::mirror::bookmark::Reading;
+use crate::mirror::bookmark::JournalChanges;
 use crate::search::key;
 use crate::work::{self, UPKEEP};
 
@@ -51,7 +51,7 @@ impl LiveIndex {
         let (began, is_from_mirror, name) = (Instant::now(), lag.is_some(), quoted(self.definition.name()));
         let (fence, only) = match lag {
             Some(Lag { mut skipped, bookmark }) => {
-                let Reading { fence, changed } =
+                let JournalChanges { fence, changed } =
                     retry(self.coordinator.hub(), || bookmark.read(&self.coordinator)).await?;
                 let Some(changed) = changed else {
                     tracing::info!(index = %name, "the journals cannot tell what a mirror lacks, so its index is built anew");

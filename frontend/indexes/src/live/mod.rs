@@ -33,7 +33,7 @@ pub(crate) use self::snapshot::{Snapshot, Times};
 pub(crate) use self::state::Entry;
 use self::state::{Stage, State};
 use crate::memory::Memory;
-use crate::mirror::recent::{MirrorBatch, Recent};
+use crate::mirror::recent::{MirrorBatch, RecentKeys};
 use crate::mirror::{Lag, Mirror};
 use crate::work::{self, UPKEEP};
 
@@ -182,10 +182,10 @@ impl LiveIndex {
     }
 
     /// Returns the next keys, at most `count`, to send to a standby's mirror, and advances its cursor: see
-    /// [`Recent::step`]. The index must be built. Returns `None` if it has ended.
+    /// [`RecentKeys::step`]. The index must be built. Returns `None` if it has ended.
     pub(crate) async fn step_mirror(&self, cursor: &mut MirrorCursor, count: usize) -> Option<MirrorBatch> {
         let State { index, recent, .. } = &mut *self.state.lock().await;
-        let recent = recent.get_or_insert_with(|| Recent::new(rand::random()));
+        let recent = recent.get_or_insert_with(|| RecentKeys::new(rand::random()));
         (!self.capture.closed.is_cancelled()).then(|| recent.step(index, cursor, count))
     }
 

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::Origin;
 use crate::gauges::Gauges;
 use crate::memory::{Charge, Memory};
-use crate::mirror::recent::Recent;
+use crate::mirror::recent::RecentKeys;
 
 /// The content of a key as an index sees it: a document, no document, or unknown.
 pub(crate) enum Entry {
@@ -52,7 +52,7 @@ pub(super) struct State {
     pub(super) unknown: BTreeMap<Key, Unknown>,
     pub(super) stage: Stage,
     /// The recently written keys, for updating the standbys' mirrors. It is `None` until a standby first asks.
-    pub(super) recent: Option<Recent>,
+    pub(super) recent: Option<RecentKeys>,
     pub(super) charge: Charge,
     gauges: Gauges,
 }

@@ -16,11 +16,11 @@ pub(crate) struct Bookmark {
     begun: AtomicU64,
     /// The last successful reading of the journals, with the number of readings that began before
     /// it.
-    last: Mutex<Option<(u64, Reading)>>,
+    last: Mutex<Option<(u64, JournalChanges)>>,
 }
 
 #[derive(Clone)]
-pub(crate) struct Reading {
+pub(crate) struct JournalChanges {
     /// The fence against earlier owners' puts, which has held throughout this reading of the
     /// journals.
     pub(crate) fence: Fence,
@@ -41,7 +41,7 @@ impl Bookmark {
     /// Reads from the workers' journals which keys have changed since this bookmark. Concurrent callers share
     /// a reading, but only one that began after their call, and so after their indexes began to read the
     /// change queue.
-    pub(crate) async fn read(&self, coordinator: &Coordinator) -> Result<Reading, OpError> {
+    pub(crate) async fn read(&self, coordinator: &Coordinator) -> Result<JournalChanges, OpError> {
         let too_early = self.begun.load(Ordering::SeqCst);
         let mut last = self.last.lock().await;
         if let Some((_, reading)) = last.as_ref().filter(|(earlier, _)| *earlier >= too_early) {
@@ -54,6 +54,6 @@ impl Bookmark {
         if !fence() {
             return Err(OpError::ReadUnavailable);
         }
-        Ok(last.insert((earlier, Reading { fence, changed })).1.clone())
+        Ok(last.insert((earlier, JournalChanges { fence, changed })).1.clone())
     }
 }

@@ -18,7 +18,7 @@ const BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// A bounded queue of the keys that were most recently written to a live index, from which standbys update
 /// their mirrors. It is valid for one build of the index.
-pub(crate) struct Recent {
+pub(crate) struct RecentKeys {
     build: u64,
     /// The number of changed keys that have been dropped from the front of `keys`.
     dropped: u64,
@@ -35,7 +35,7 @@ pub(crate) struct MirrorBatch {
     pub(crate) is_last: bool,
 }
 
-impl Recent {
+impl RecentKeys {
     pub(crate) fn new(build: u64) -> Self {
         Self { build, dropped: 0, keys: VecDeque::new(), bytes: 0 }
     }
@@ -98,7 +98,8 @@ mod tests {
         store.run(&words("hset k n 1"));
         let value = &store.entries.values().next().unwrap().value;
         let document = definition.document(b"k", value, None, UnixMillis(0)).unwrap();
-        let (mut index, mut recent, mut random) = (Index::new(definition), Recent::new(1), Random::new(1));
+        let (mut index, mut recent, mut random) =
+            (Index::new(definition), RecentKeys::new(1), Random::new(1));
         let (mut versions, mut mirror, mut cursor) =
             (BTreeMap::new(), BTreeMap::new(), MirrorCursor::default());
         let (mut beginnings, mut ends) = (0, 0);

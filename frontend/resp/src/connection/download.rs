@@ -49,7 +49,7 @@ impl<S: Transport> Connection<S> {
 
     /// Passes the acknowledgements in a follower's input to the session. Ends the replication
     /// stream when the input ends, since the stream never ends by itself.
-    pub(super) fn hear_follower(&mut self) {
+    pub(super) fn read_follower_acks(&mut self) {
         while let Some(words) = self.scan() {
             self.dispatcher.session.hear_follower(&words);
         }

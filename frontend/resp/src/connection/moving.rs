@@ -201,7 +201,7 @@ impl<S: Transport> Connection<S> {
         let scanned = taken_back.iter().chain(self.held.as_ref().map(|held| &held.words));
         let has_doubt = !verdicts.is_empty() || self.held.is_some() && verdict.is_some();
         match arrived_with.as_ref().filter(|_| has_doubt) {
-            Some(earlier) => next.keep_doubts(earlier, scanned.count(), verdicts.len()),
+            Some(earlier) => next.carry_over_doubtful(earlier, scanned.count(), verdicts.len()),
             None => scanned.for_each(|words| write_command(words, &mut next.input)),
         }
         self.scanner.write_unfinished(&mut next.input);

@@ -134,7 +134,7 @@ impl Handover {
     /// of these are appended to the input here. The other `unscanned` are still in the connection's buffer,
     /// which the caller appends. All keep their positions in the connection's input, so that the next gateway
     /// finds their receipts.
-    pub(crate) fn keep_doubts(&mut self, earlier: &Self, scanned: usize, unscanned: usize) {
+    pub(crate) fn carry_over_doubtful(&mut self, earlier: &Self, scanned: usize, unscanned: usize) {
         let ends: Vec<_> = verdict::commands(earlier.seen()).map(|(_, end)| end).collect();
         let start_of_last = |count| ends.iter().rev().nth(count).copied().unwrap_or(0);
         let (start, base) = (start_of_last(unscanned + scanned), self.input.len());

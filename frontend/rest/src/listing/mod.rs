@@ -172,7 +172,7 @@ impl Source {
     async fn page(&self, from: RowId, limit: usize) -> Result<ScanPage, WorkerReadError> {
         let page = self.caller.coordinator().worker_page(&self.id, from, limit, self.database);
         let late = WorkerReadError::Failed(self.id.clone(), "no page came in time".to_owned());
-        let mut page = self.caller.app.in_time(page, late).await?;
+        let mut page = self.caller.app.with_answer_timeout(page, late).await?;
         page.rows.retain(|row| self.caller.may_see(row));
         page.next = page.next.or(self.caller.coordinator().next_shard());
         Ok(page)

@@ -13,12 +13,12 @@ use super::encode::Format;
 use super::{
     FIRST_PARTITION, ListQuery, NEXT_CURSOR, PAGE_ROWS, begin, cursor_text, parse_cursor, partition_of_cursor,
 };
+use crate::fan_out::ShardedRequest;
 use crate::path;
 use crate::problem::Problem;
-use crate::spread::Spread;
 
-pub(crate) async fn serve(spread: Spread) -> Result<Response, Problem> {
-    let (app, head) = (&spread.caller.app, &spread.whole.head);
+pub(crate) async fn serve(sharded: ShardedRequest) -> Result<Response, Problem> {
+    let (app, head) = (&sharded.caller.app, &sharded.whole.head);
     app.database(&head.uri)?;
     let (query, _permit) = (path::query::<ListQuery>(&head.uri)?, begin(app)?);
     let from = query.cursor.as_deref().map_or(Some(RowId::start_of(FIRST_PARTITION)), parse_cursor);
@@ -26,9 +26,9 @@ pub(crate) async fn serve(spread: Spread) -> Result<Response, Problem> {
         (query.limit, from, Format::choose(query.format.as_deref(), &head.headers))
     else {
         // The request asks for a single page, or is malformed, so one shard can answer it.
-        return spread.pass_to(Some(partition_of_cursor(&head.uri))).await;
+        return sharded.pass_to(Some(partition_of_cursor(&head.uri))).await;
     };
-    let (mut pages, mut first) = (Pages { spread, format, has_rows: false, _permit }, Vec::new());
+    let (mut pages, mut first) = (Pages { sharded, format, has_rows: false, _permit }, Vec::new());
     format.open(&mut first);
     let next = pages.append(from, &mut first).await?;
     let later = stream::try_unfold((pages, next), |(mut pages, next)| async move {
@@ -41,7 +41,7 @@ pub(crate) async fn serve(spread: Spread) -> Result<Response, Problem> {
 }
 
 struct Pages {
-    spread: Spread,
+    sharded: ShardedRequest,
     format: Format,
     has_rows: bool,
     _permit: OwnedSemaphorePermit,
@@ -51,12 +51,12 @@ impl Pages {
     /// Fetches the page of the listing that begins at `from`, and appends its rows to `out`. After the last
     /// page it also closes the listing. Returns the position of the next page, or `None` after the last.
     async fn append(&mut self, from: RowId, out: &mut Vec<u8>) -> Result<Option<RowId>, Problem> {
-        let mut envelope = self.spread.envelope(Some(from.partition));
+        let mut envelope = self.sharded.envelope(Some(from.partition));
         let (path, format, cursor) = (envelope.head.uri.path(), self.format.name(), cursor_text(from));
         let target = format!("{path}?limit={PAGE_ROWS}&format={format}&cursor={cursor}").parse();
         envelope.head.uri = target.map_err(|_| Problem::bad_request("the worker's name is too long"))?;
         envelope.head.method = Method::GET;
-        let page = self.spread.fetch(&envelope, &mut Reserved::default()).await?;
+        let page = self.sharded.fetch(&envelope, &mut Reserved::default()).await?;
         match (self.format, &page.body()[..]) {
             (Format::Object, b"{}") => {}
             (Format::Object, [b'{', rows @ .., b'}']) => {

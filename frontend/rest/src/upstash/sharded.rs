@@ -20,8 +20,8 @@ use super::answer::Format;
 use super::subrequest::{Command, Commands, Replies};
 use super::{check, commands, is_streaming, path_words, words};
 use crate::channel::{Words, convert};
+use crate::fan_out::{ShardedRequest, lost};
 use crate::problem::{Kind, Problem};
-use crate::spread::{Spread, lost};
 use crate::{App, json};
 
 /// The maximum number of commands in one subrequest. A move of the shard has to wait for them.
@@ -30,7 +30,7 @@ const REDIRECTS_MAX: usize = 3;
 
 /// The place where a command must run in a cluster with several shards.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Reach {
+enum Destination {
     /// The command has no keys, so it needs no particular shard.
     Frontend,
     Keys(PartitionId),
@@ -46,13 +46,13 @@ fn partition_of(entry: &Entry, command: &Words) -> Result<Option<PartitionId>, P
     Ok(slot_of(entry, command)?.map(PartitionId::of_slot))
 }
 
-fn reach(app: &App, command: &Words) -> Result<Reach, Problem> {
+fn destination(app: &App, command: &Words) -> Result<Destination, Problem> {
     check(app, command)?;
     let entry = app.gateway.table.resolve(command)?;
     match (entry.name, partition_of(entry, command)?) {
-        _ if entry.spec.group == search::GROUP => Ok(Reach::Index),
-        ("scan", _) => Ok(Reach::Scan),
-        ("dbsize" | "keys" | "randomkey" | "flushall" | "flushdb", _) => Ok(Reach::AllShards),
+        _ if entry.spec.group == search::GROUP => Ok(Destination::Index),
+        ("scan", _) => Ok(Destination::Scan),
+        ("dbsize" | "keys" | "randomkey" | "flushall" | "flushdb", _) => Ok(Destination::AllShards),
         ("select", _) if command[1] != "0" => {
             Err(Problem::bad_request("ERR SELECT is not allowed in cluster mode"))
         }
@@ -63,10 +63,10 @@ fn reach(app: &App, command: &Words) -> Result<Reach, Problem> {
                 "ERR '{name}' would cover only some shards: send it to each frontend's Redis port"
             )))
         }
-        (_, Some(id)) if entry.has(Flag::Blocking) => Ok(Reach::Waits(id)),
+        (_, Some(id)) if entry.has(Flag::Blocking) => Ok(Destination::Waits(id)),
         // A script needs a shard even without keys.
-        (_, None) if entry.has(Flag::NoMandatoryKeys) => Ok(Reach::Keys(PartitionId::MIN)),
-        (_, id) => Ok(id.map_or(Reach::Frontend, Reach::Keys)),
+        (_, None) if entry.has(Flag::NoMandatoryKeys) => Ok(Destination::Keys(PartitionId::MIN)),
+        (_, id) => Ok(id.map_or(Destination::Frontend, Destination::Keys)),
     }
 }
 
@@ -79,13 +79,13 @@ fn only_reads(app: &App, command: &Words) -> bool {
         .is_ok_and(|entry| entry.is_repeatable_read() && !entry.has(Flag::Blocking))
 }
 
-pub(crate) async fn serve(mut spread: Spread) -> Result<Response, Problem> {
-    let (app, head, body) = (&spread.caller.app, &spread.whole.head, &spread.whole.body);
+pub(crate) async fn serve(mut sharded: ShardedRequest) -> Result<Response, Problem> {
+    let (app, head, body) = (&sharded.caller.app, &sharded.whole.head, &sharded.whole.body);
     let format = Format::of(&head.headers)?;
     let command = match head.uri.path() {
-        "/multi-exec" => return spread.pass_to(partition_of_transaction(app, commands(body)?)?).await,
+        "/multi-exec" => return sharded.pass_to(partition_of_transaction(app, commands(body)?)?).await,
         "/pipeline" => {
-            let mut run = Run::new(&spread);
+            let mut run = ShardRunner::new(&sharded);
             let (replies, held) = (run.pipeline(commands(body)?).await, run.held);
             return convert(held.amount(), move || format.many(&replies, held)).await;
         }
@@ -93,14 +93,14 @@ pub(crate) async fn serve(mut spread: Spread) -> Result<Response, Problem> {
         _ => path_words(&head.uri, body)?,
     };
     if is_streaming(&command) {
-        return spread.pass_to(partition_of(app.gateway.table.resolve(&command)?, &command)?).await;
+        return sharded.pass_to(partition_of(app.gateway.table.resolve(&command)?, &command)?).await;
     }
-    spread.whole.only_reads = only_reads(app, &command);
-    let mut run = Run::new(&spread);
-    let reply = match reach(app, &command)? {
-        Reach::Frontend => return spread.pass_to(None).await,
-        Reach::Keys(id) => return spread.pass_to(Some(id)).await,
-        reach => run.alone(reach, command).await?,
+    sharded.whole.only_reads = only_reads(app, &command);
+    let mut run = ShardRunner::new(&sharded);
+    let reply = match destination(app, &command)? {
+        Destination::Frontend => return sharded.pass_to(None).await,
+        Destination::Keys(id) => return sharded.pass_to(Some(id)).await,
+        destination => run.alone(destination, command).await?,
     };
     match (reply, run.held) {
         (Reply::Error(line), _) => Err(Problem::of_error_line(&line)),
@@ -111,10 +111,10 @@ pub(crate) async fn serve(mut spread: Spread) -> Result<Response, Problem> {
 fn partition_of_transaction(app: &App, commands: Vec<Words>) -> Result<Option<PartitionId>, Problem> {
     let (mut all, mut any) = (Vec::new(), None);
     for command in &commands {
-        match reach(app, command)? {
-            Reach::Frontend | Reach::Index => {}
-            Reach::Keys(id) | Reach::Waits(id) => any = Some(id),
-            Reach::Scan | Reach::AllShards => {
+        match destination(app, command)? {
+            Destination::Frontend | Destination::Index => {}
+            Destination::Keys(id) | Destination::Waits(id) => any = Some(id),
+            Destination::Scan | Destination::AllShards => {
                 return Err(Problem::bad_request(
                     "ERR a transaction cannot list, count or flush the keys of several shards",
                 ));
@@ -141,15 +141,15 @@ type Placed = (usize, PartitionId, Command);
 
 /// Runs the Redis commands of one HTTP request on their shards, by subrequests that it sends one after the
 /// other.
-struct Run<'a> {
-    spread: &'a Spread,
+struct ShardRunner<'a> {
+    sharded: &'a ShardedRequest,
     /// The memory that is reserved for the replies of the subrequests.
     held: Reserved,
 }
 
-impl<'a> Run<'a> {
-    fn new(spread: &'a Spread) -> Self {
-        Self { spread, held: Reserved::default() }
+impl<'a> ShardRunner<'a> {
+    fn new(sharded: &'a ShardedRequest) -> Self {
+        Self { sharded, held: Reserved::default() }
     }
 
     /// Runs a pipeline, and returns its replies in order. Commands on keys run side by side in their shards.
@@ -157,13 +157,13 @@ impl<'a> Run<'a> {
     async fn pipeline(&mut self, commands: Vec<Words>) -> Vec<Reply> {
         let (mut replies, mut gathered) = (vec![Reply::Null; commands.len()], Vec::new());
         for (place, words) in commands.into_iter().enumerate() {
-            match reach(&self.spread.caller.app, &words) {
-                Ok(Reach::Keys(id)) => {
+            match destination(&self.sharded.caller.app, &words) {
+                Ok(Destination::Keys(id)) => {
                     gathered.push((place, id, Command { words, partition: id.get().into() }))
                 }
-                Ok(reach) => {
+                Ok(destination) => {
                     self.side_by_side(std::mem::take(&mut gathered), &mut replies).await;
-                    replies[place] = self.alone(reach, words).await.unwrap_or_else(error);
+                    replies[place] = self.alone(destination, words).await.unwrap_or_else(error);
                 }
                 Err(problem) => replies[place] = error(problem),
             }
@@ -173,12 +173,12 @@ impl<'a> Run<'a> {
     }
 
     async fn side_by_side(&mut self, commands: Vec<Placed>, replies: &mut [Reply]) {
-        let spread = self.spread;
-        let groups = spread.by_shard(commands, |(_, id, _)| *id);
+        let sharded = self.sharded;
+        let groups = sharded.by_shard(commands, |(_, id, _)| *id);
         for (answered, held) in
-            join_all(groups.into_iter().map(|group| Self::new(spread).in_order(group.into()))).await
+            join_all(groups.into_iter().map(|group| Self::new(sharded).in_order(group.into()))).await
         {
-            self.held = spread.caller.app.gateway.memory.charge(self.held.amount() + held.amount());
+            self.held = sharded.caller.app.gateway.memory.charge(self.held.amount() + held.amount());
             answered.into_iter().for_each(|(place, reply)| replies[place] = reply);
         }
     }
@@ -221,12 +221,12 @@ impl<'a> Run<'a> {
         partition: Option<PartitionId>,
         commands: &Commands,
     ) -> Result<Replies, Problem> {
-        let mut envelope = self.spread.envelope(partition);
+        let mut envelope = self.sharded.envelope(partition);
         envelope.subrequest.has_commands = true;
         envelope.body = commands.encode_to_vec().into();
         envelope.only_reads =
-            commands.all.iter().all(|command| only_reads(&self.spread.caller.app, &command.words));
-        let replies = Replies::decode(self.spread.fetch(&envelope, &mut self.held).await?.into_body()).ok();
+            commands.all.iter().all(|command| only_reads(&self.sharded.caller.app, &command.words));
+        let replies = Replies::decode(self.sharded.fetch(&envelope, &mut self.held).await?.into_body()).ok();
         replies
             .filter(|replies| replies.has(&commands.all[0]) && !replies.all.is_empty())
             .ok_or_else(|| lost(&envelope))
@@ -245,19 +245,19 @@ impl<'a> Run<'a> {
         loop {
             let mut replies = self.send(partition, &commands).await?;
             commands.interrupted = replies.interrupted.take();
-            if commands.interrupted.is_none() || self.spread.forwarder.closing().is_cancelled() {
+            if commands.interrupted.is_none() || self.sharded.forwarder.closing().is_cancelled() {
                 return Ok((decode(replies.all.remove(0)), replies));
             }
         }
     }
 
-    async fn alone(&mut self, reach: Reach, words: Words) -> Result<Reply, Problem> {
-        match reach {
-            Reach::Frontend => Ok(self.at(None, words).await?.0),
-            Reach::Keys(id) | Reach::Waits(id) => Ok(self.at(Some(id), words).await?.0),
-            Reach::Index => self.at_index(words).await,
-            Reach::Scan => self.scan(words).await,
-            Reach::AllShards => self.everywhere(words).await,
+    async fn alone(&mut self, destination: Destination, words: Words) -> Result<Reply, Problem> {
+        match destination {
+            Destination::Frontend => Ok(self.at(None, words).await?.0),
+            Destination::Keys(id) | Destination::Waits(id) => Ok(self.at(Some(id), words).await?.0),
+            Destination::Index => self.at_index(words).await,
+            Destination::Scan => self.scan(words).await,
+            Destination::AllShards => self.everywhere(words).await,
         }
     }
 

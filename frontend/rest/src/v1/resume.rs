@@ -12,21 +12,21 @@ use http::{HeaderValue, Method};
 use memchr::memmem;
 use tercet_common::PartitionId;
 
+use crate::fan_out::ShardedRequest;
 use crate::path;
 use crate::problem::Problem;
-use crate::spread::Spread;
 
 const LAST_ID: &str = "last-event-id";
 const REOPEN_AFTER: Duration = Duration::from_millis(20);
 
-pub(crate) async fn serve(spread: Spread) -> Result<Response, Problem> {
-    let response = open(&spread).await?;
-    if !response.status().is_success() || spread.whole.head.method != Method::GET {
+pub(crate) async fn serve(sharded: ShardedRequest) -> Result<Response, Problem> {
+    let response = open(&sharded).await?;
+    if !response.status().is_success() || sharded.whole.head.method != Method::GET {
         return Ok(response);
     }
-    let closing = spread.forwarder.closing().cancelled_owned();
+    let closing = sharded.forwarder.closing().cancelled_owned();
     Ok(response.map(|body| {
-        let relay = Relay { spread, source: body.into_data_stream(), unsent: BytesMut::new() };
+        let relay = Relay { sharded, source: body.into_data_stream(), unsent: BytesMut::new() };
         let events = stream::unfold(relay, |mut relay| async move { Some((relay.next().await?, relay)) });
         Body::from_stream(events.take_until(closing).map(Ok::<_, Infallible>))
     }))
@@ -34,14 +34,14 @@ pub(crate) async fn serve(spread: Spread) -> Result<Response, Problem> {
 
 /// Opens the change feed on a shard. Any shard can run a feed, so one of this frontend is preferred, which
 /// saves a hop.
-async fn open(spread: &Spread) -> Result<Response, Problem> {
+async fn open(sharded: &ShardedRequest) -> Result<Response, Problem> {
     let own =
-        spread.caller.app.coordinator.shards().and_then(|shards| Some(shards.map().own().next()?.0.first));
-    spread.pass_to(own.or(Some(PartitionId::MIN))).await
+        sharded.caller.app.coordinator.shards().and_then(|shards| Some(shards.map().own().next()?.0.first));
+    sharded.pass_to(own.or(Some(PartitionId::MIN))).await
 }
 
 struct Relay {
-    spread: Spread,
+    sharded: ShardedRequest,
     source: BodyDataStream,
     /// The beginning of an event whose end has not arrived yet.
     unsent: BytesMut,
@@ -61,7 +61,7 @@ impl Relay {
             let events = self.unsent.split_to(end + 2).freeze();
             if let Some(id) = events.rsplit(|byte| *byte == b'\n').find_map(|line| line.strip_prefix(b"id: "))
             {
-                self.spread.whole.head.headers.insert(LAST_ID, HeaderValue::from_bytes(id).ok()?);
+                self.sharded.whole.head.headers.insert(LAST_ID, HeaderValue::from_bytes(id).ok()?);
             }
             return Some(events);
         }
@@ -70,14 +70,14 @@ impl Relay {
     async fn reopen(&mut self) -> Option<()> {
         // The old feed counts against the limit until it is dropped.
         self.source = Body::empty().into_data_stream();
-        let head = &self.spread.whole.head;
+        let head = &self.sharded.whole.head;
         // Without an id to resume from, the new feed would begin at a later moment, and skip the changes in
         // between.
         if head.headers.get(LAST_ID).is_none_or(HeaderValue::is_empty) {
             path::parameter(&head.uri, "since").ok()??;
         }
         tokio::time::sleep(REOPEN_AFTER).await;
-        let response = open(&self.spread).await.ok().filter(|response| response.status().is_success())?;
+        let response = open(&self.sharded).await.ok().filter(|response| response.status().is_success())?;
         self.source = response.into_body().into_data_stream();
         self.unsent.clear();
         Some(())

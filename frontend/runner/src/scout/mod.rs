@@ -20,7 +20,7 @@ use self::names::Names;
 const FETCH_STEPS: usize = 64;
 /// The number of keys that a script may always fetch one at a time before the scout turns its run into a dry
 /// run. Most scripts need fewer.
-const PATIENCE_MIN: usize = 16;
+const SINGLE_FETCHES_MIN: usize = 16;
 /// The most dry runs for one program, so that a script whose keys differ in each run ends too.
 const DRY_RUNS_MAX: usize = 32;
 /// The number of script steps that a dry run may always take without finding a missing key. If the run took
@@ -40,20 +40,20 @@ const FETCHED_BYTES_MIN: usize = 16 * 1024 * 1024;
 
 /// The scouting state that one run of a program passes on to the next.
 #[derive(Clone, Copy)]
-pub(crate) struct Experience {
+pub(crate) struct ScoutHistory {
     /// The number of keys that may be fetched one at a time before a dry run begins. After a dry run that
     /// found few keys it becomes twice the number of such fetches, so a chain of dependent keys causes few
     /// runs.
-    patience: usize,
+    single_fetches_max: usize,
     dry_runs: usize,
     /// Whether the scout has guessed keys or made a dry run, so that the transaction may have asked for keys
     /// that the program does not need.
     pub(crate) has_guessed: bool,
 }
 
-impl Default for Experience {
+impl Default for ScoutHistory {
     fn default() -> Self {
-        Self { patience: PATIENCE_MIN, dry_runs: 0, has_guessed: false }
+        Self { single_fetches_max: SINGLE_FETCHES_MIN, dry_runs: 0, has_guessed: false }
     }
 }
 
@@ -61,7 +61,7 @@ impl Default for Experience {
 /// ends.
 #[derive(Default)]
 pub(crate) struct Scout {
-    pub(crate) experience: Experience,
+    pub(crate) history: ScoutHistory,
     pub(crate) names: Names,
     single_fetches: usize,
     real_steps: usize,
@@ -71,15 +71,15 @@ pub(crate) struct Scout {
 }
 
 impl Scout {
-    pub(crate) fn new(experience: Experience) -> Box<Self> {
-        Box::new(Self { experience, ..Self::default() })
+    pub(crate) fn new(history: ScoutHistory) -> Box<Self> {
+        Box::new(Self { history, ..Self::default() })
     }
 
     /// Returns the keys that the script will probably need next, to be fetched together with the `missed`
     /// ones.
     pub(crate) fn guess(&mut self, missed: &[Key]) -> Vec<Key> {
         let guesses = self.names.following(missed);
-        self.experience.has_guessed |= !guesses.is_empty();
+        self.history.has_guessed |= !guesses.is_empty();
         self.single_fetches += usize::from(guesses.is_empty());
         guesses
     }
@@ -87,14 +87,14 @@ impl Scout {
     /// Whether the run should go on as a dry run, because fetching keys one by one has cost more than
     /// repeating the run would.
     pub(crate) fn prefers_dry_run(&self) -> bool {
-        self.experience.dry_runs < DRY_RUNS_MAX
-            && self.single_fetches > self.experience.patience.max(self.real_steps / FETCH_STEPS)
+        self.history.dry_runs < DRY_RUNS_MAX
+            && self.single_fetches > self.history.single_fetches_max.max(self.real_steps / FETCH_STEPS)
     }
 
     /// Records that the run goes on without these keys, which makes it a dry run. Removes from `keys` those
     /// that were found earlier.
     pub(crate) fn go_without(&mut self, keys: &mut Vec<Key>) {
-        self.experience.has_guessed = true;
+        self.history.has_guessed = true;
         keys.retain(|key| self.found.insert(key.clone()));
     }
 
@@ -110,15 +110,15 @@ impl Scout {
             && self.dry_steps <= IDLE_STEPS_MIN.max(self.real_steps) + FETCH_STEPS * self.found.len()
     }
 
-    pub(crate) fn end(&self) -> Experience {
-        let mut experience = self.experience;
+    pub(crate) fn end(&self) -> ScoutHistory {
+        let mut history = self.history;
         if self.is_dry() {
-            experience.dry_runs += 1;
+            history.dry_runs += 1;
             if self.found.len() < self.single_fetches {
-                experience.patience = 2 * self.single_fetches;
+                history.single_fetches_max = 2 * self.single_fetches;
             }
         }
-        experience
+        history
     }
 }
 

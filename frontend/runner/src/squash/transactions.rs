@@ -48,7 +48,7 @@ impl Command {
 }
 
 /// The result of one command in a shared transaction, kept until the commit's outcome is known.
-struct Ran {
+struct CommandResult {
     reply: Result<Reply, CommandError>,
     only_reads: bool,
     has_effect: bool,
@@ -210,7 +210,7 @@ impl Squash {
         let (began_at, limits) = (Instant::now(), crate::limits(&self.coordinator));
         let mut draft = Draft::new(transaction, is_blind, false, rand::random(), limits);
         draft.edits_in_place = true;
-        if writer.is_some_and(|id| draft.find_receipt(&id) != Ok(None) || !draft.counts()) {
+        if writer.is_some_and(|id| draft.find_receipt(&id) != Ok(None) || !draft.is_committable()) {
             return self.separate(1);
         }
         let Some(ran) = self.run(&mut draft, len, began_at + SLICE) else { return };
@@ -226,7 +226,7 @@ impl Squash {
         let unanswered = self.unanswered.clone();
         self.replies.send(commit.map(move |outcome| {
             drop(unanswered);
-            ran.into_iter().map(move |Ran { reply, only_reads, has_effect }| {
+            ran.into_iter().map(move |CommandResult { reply, only_reads, has_effect }| {
                 Pending::from(match outcome.clone().map_err(atomic::commit_error) {
                     Ok(()) => reply.map_err(Failure::from),
                     Err(OpError::Uncertain) if !has_effect => Err(OpError::ReadUnavailable.into()),
@@ -244,7 +244,7 @@ impl Squash {
     /// Runs up to `len` commands on the draft, until one cannot join or the time `until` has passed, and
     /// returns their results. Returns `None` if a command has made the draft unusable; that command is marked
     /// to run alone.
-    fn run(&mut self, draft: &mut Draft, len: usize, until: Instant) -> Option<Vec<Ran>> {
+    fn run(&mut self, draft: &mut Draft, len: usize, until: Instant) -> Option<Vec<CommandResult>> {
         let mut ran = Vec::with_capacity(len);
         for Command { call, runs_alone, .. } in self.commands.range_mut(..len) {
             let places = draft.places_of(call);
@@ -257,13 +257,13 @@ impl Squash {
             let (has_effect, is_interrupted) =
                 (draft.change_count > changes_before, draft.interrupt.take().is_some());
             let mut values = places.iter().filter_map(|at| draft.changed_value((*at)?));
-            let counts = draft.counts() && values.all(|value| self.limits.allow(value));
-            if is_interrupted || !counts {
+            let is_committable = draft.is_committable() && values.all(|value| self.limits.allow(value));
+            if is_interrupted || !is_committable {
                 *runs_alone = true;
-                return counts.then_some(ran);
+                return is_committable.then_some(ran);
             }
             draft.hub().track(call);
-            ran.push(Ran { reply, only_reads: call.only_reads(), has_effect });
+            ran.push(CommandResult { reply, only_reads: call.only_reads(), has_effect });
             if Instant::now() > until {
                 break;
             }
@@ -273,7 +273,7 @@ impl Squash {
 
     /// Commits the draft together with the receipts of the commands that `ran` on it. Returns `None` if the
     /// commit is refused, in which case it has no effect.
-    fn commit(&self, mut draft: Box<Draft>, ran: &[Ran]) -> Option<Commit> {
+    fn commit(&self, mut draft: Box<Draft>, ran: &[CommandResult]) -> Option<Commit> {
         let finished = self.commands.iter().zip(ran).filter_map(|(command, ran)| {
             Some(Finished {
                 id: command.id.as_ref()?,
@@ -284,7 +284,7 @@ impl Squash {
         let finished: Vec<_> = finished.collect();
         let (record, unrecorded) = Finished::record_all(&finished);
         if let Some(mut record) = record {
-            draft.run_sparing(&mut record, 0).ok().filter(|_| draft.counts())?;
+            draft.run_sparing(&mut record, 0).ok().filter(|_| draft.is_committable())?;
         }
         let key_counts = self.commands.range(..ran.len()).map(|command| command.call.keys.len());
         draft.transaction.follow(self.writes.clone());

@@ -34,7 +34,7 @@ use crate::definition::Kind;
 use crate::errors::error;
 use crate::index::Index;
 use crate::query::{self, Matches, Scoring};
-use crate::request::{Query, Question, Selection};
+use crate::request::{Query, QueryKind, Selection};
 use crate::text::lowercase;
 
 /// The number of expired documents whose masking counts as one budget step. Masking one only sets a bit.
@@ -58,14 +58,14 @@ impl Index {
         budget.step(self.count_expired(now) / EXPIRED_PER_STEP)?;
         let index = self.as_of(now);
         let (plan, rows) = match &*query.0 {
-            Question::Search(selection, search) => {
+            QueryKind::Search(selection, search) => {
                 index.select(selection, budget, &|planner, budget| planner.search(search, budget))
             }
-            Question::Aggregate(selection, aggregate) => {
+            QueryKind::Aggregate(selection, aggregate) => {
                 index.select(selection, budget, &|planner, budget| planner.aggregate(aggregate, now, budget))
             }
-            Question::Hybrid(selection, hybrid) => index.hybrid(selection, hybrid, now, budget),
-            Question::TagValues { field } => index.tag_values(field, budget),
+            QueryKind::Hybrid(selection, hybrid) => index.hybrid(selection, hybrid, now, budget),
+            QueryKind::TagValues { field } => index.tag_values(field, budget),
         }?;
         Found::new(&index, plan, rows, now, budget)
     }

@@ -3,7 +3,7 @@
 
 use hashbrown::HashSet;
 
-use super::{Query, Question};
+use super::{Query, QueryKind};
 use crate::budget::Budget;
 use crate::definition::Definition;
 use crate::query;
@@ -19,9 +19,9 @@ impl Query {
     pub fn may_use_added_fields(&self, old: &Definition, new: &Definition) -> bool {
         let (schema, first) = (&*new.0, old.0.fields.len());
         let (selection, filter) = match &*self.0 {
-            Question::Search(selection, _) | Question::Aggregate(selection, _) => (selection, None),
-            Question::Hybrid(selection, hybrid) => (selection, Some(&hybrid.similarity.filter)),
-            Question::TagValues { field } => return old.0.find(field).is_none(),
+            QueryKind::Search(selection, _) | QueryKind::Aggregate(selection, _) => (selection, None),
+            QueryKind::Hybrid(selection, hybrid) => (selection, Some(&hybrid.similarity.filter)),
+            QueryKind::TagValues { field } => return old.0.find(field).is_none(),
         };
         // The bytes of a vector would spell any short name.
         let values = selection.parameter_addresses();

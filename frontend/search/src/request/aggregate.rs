@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::search::{COUNT_DEFAULT, parse_limit, projections, property};
-use super::{Projection, Question, Selection};
+use super::{Projection, QueryKind, Selection};
 use crate::Result;
 use crate::errors::{about, bad_value, check_limit};
 use crate::pipeline::Reducer;
@@ -64,9 +64,9 @@ pub(crate) struct Paging {
     pub idle_max: Duration,
 }
 
-pub(super) fn parse(mut selection: Selection, words: &mut Words) -> Result<Question> {
+pub(super) fn parse(mut selection: Selection, words: &mut Words) -> Result<QueryKind> {
     let aggregate = parse_steps(&mut selection, words, &[])?;
-    Ok(Question::Aggregate(selection, aggregate))
+    Ok(QueryKind::Aggregate(selection, aggregate))
 }
 
 /// Parses the steps of an aggregation. The `ignored` keywords may stand between the steps.

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::aggregate::parse_steps;
 use super::search::{COUNT_DEFAULT, property};
 use super::selection::check_length;
-use super::{Aggregate, Operation, Question, Selection};
+use super::{Aggregate, Operation, QueryKind, Selection};
 use crate::Result;
 use crate::errors::{bad_value, unsupported};
 use crate::query::Scorer;
@@ -64,7 +64,7 @@ pub(crate) enum Method {
     },
 }
 
-pub(super) fn parse(words: &mut Words) -> Result<Question> {
+pub(super) fn parse(words: &mut Words) -> Result<QueryKind> {
     if !words.eat("SEARCH") {
         return Err(bad_value("FT.HYBRID", "SEARCH"));
     }
@@ -86,7 +86,7 @@ pub(super) fn parse(words: &mut Words) -> Result<Question> {
     if !steps.operations.iter().any(Operation::is_limit) {
         steps.operations.push(Operation::Limit(0..COUNT_DEFAULT));
     }
-    Ok(Question::Hybrid(selection, Hybrid { text_alias, similarity, fusion, steps }.into()))
+    Ok(QueryKind::Hybrid(selection, Hybrid { text_alias, similarity, fusion, steps }.into()))
 }
 
 /// Takes `YIELD_SCORE_AS name` if it comes next, and stores the name in `alias`. Returns whether it came.

@@ -43,9 +43,9 @@ pub enum Request {
 /// A parsed FT.SEARCH, FT.AGGREGATE, FT.HYBRID or FT.TAGVALS, together with its raw arguments after the
 /// index's name. It is cheap to clone.
 #[derive(Clone)]
-pub struct Query(pub(crate) Arc<Question>, Arc<[Bytes]>);
+pub struct Query(pub(crate) Arc<QueryKind>, Arc<[Bytes]>);
 
-pub(crate) enum Question {
+pub(crate) enum QueryKind {
     Search(Selection, Search),
     Aggregate(Selection, Aggregate),
     Hybrid(Selection, Box<Hybrid>),
@@ -77,7 +77,7 @@ impl Request {
             "ft.search" => query(next()?, search::parse(Selection::new(next()?)?, &mut words)?),
             "ft.aggregate" => query(next()?, aggregate::parse(Selection::new(next()?)?, &mut words)?),
             "ft.hybrid" => query(next()?, hybrid::parse(&mut words)?),
-            "ft.tagvals" => query(next()?, Question::TagValues { field: next()? }),
+            "ft.tagvals" => query(next()?, QueryKind::TagValues { field: next()? }),
             "ft.cursor" => parse_cursor(&mut words)?,
             _ => return Err(unsupported(name.to_ascii_uppercase().as_bytes())),
         };
@@ -99,15 +99,15 @@ impl Query {
     /// Returns the time limit that the query's option TIMEOUT sets, or `None` if that option is absent or 0.
     pub fn timeout(&self) -> Option<Duration> {
         match &*self.0 {
-            Question::Search(selection, _)
-            | Question::Aggregate(selection, _)
-            | Question::Hybrid(selection, _) => selection.timeout,
-            Question::TagValues { .. } => None,
+            QueryKind::Search(selection, _)
+            | QueryKind::Aggregate(selection, _)
+            | QueryKind::Hybrid(selection, _) => selection.timeout,
+            QueryKind::TagValues { .. } => None,
         }
     }
 
     pub fn has_cursor(&self) -> bool {
-        matches!(&*self.0, Question::Aggregate(_, aggregate) if aggregate.paging.is_some())
+        matches!(&*self.0, QueryKind::Aggregate(_, aggregate) if aggregate.paging.is_some())
     }
 }
 

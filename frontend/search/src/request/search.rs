@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::{Question, Selection};
+use super::{QueryKind, Selection};
 use crate::Result;
 use crate::errors::unsupported;
 use crate::query::{parse_circle, parse_interval};
@@ -39,7 +39,7 @@ pub(crate) struct Projection {
     pub name: Bytes,
 }
 
-pub(super) fn parse(mut selection: Selection, words: &mut Words) -> Result<Question> {
+pub(super) fn parse(mut selection: Selection, words: &mut Words) -> Result<QueryKind> {
     let mut search = Search {
         returned: None,
         sort_by: None,
@@ -84,7 +84,7 @@ pub(super) fn parse(mut selection: Selection, words: &mut Words) -> Result<Quest
     if !has_content {
         search.returned = Some(Vec::new());
     }
-    Ok(Question::Search(selection, search))
+    Ok(QueryKind::Search(selection, search))
 }
 
 /// Parses the options of HIGHLIGHT: `[FIELDS count field …] [TAGS open close]`.

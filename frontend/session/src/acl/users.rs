@@ -144,7 +144,7 @@ impl Users {
         let _alone = self.changing.lock().await;
         let (document, this) = (self.read().await?, self.clone());
         let stored = document.bytes.clone();
-        self.install(tercet_runner::aside(move || this.decode(document.bytes.as_deref())).await??, stored);
+        self.install(tercet_runner::offload(move || this.decode(document.bytes.as_deref())).await??, stored);
         Ok(())
     }
 
@@ -167,7 +167,8 @@ impl Users {
                 *self.setting.write() = setting;
                 let (stored, this) = (self.stored.read().clone(), self.clone());
                 // This text has been decoded before, and the setting affects no other user.
-                if let Ok(Ok(mut users)) = tercet_runner::aside(move || this.decode(stored.as_deref())).await
+                if let Ok(Ok(mut users)) =
+                    tercet_runner::offload(move || this.decode(stored.as_deref())).await
                 {
                     let user = users.remove(DEFAULT_USER).unwrap_or_default();
                     if user.is_unrestricted() && !self.default.is_unrestricted() {
@@ -191,7 +192,7 @@ impl Users {
         loop {
             let (document, this, edit) = (self.read().await?, self.clone(), edit.clone());
             // Thousands of users or rules take a while.
-            let edited = tercet_runner::aside(move || {
+            let edited = tercet_runner::offload(move || {
                 let mut users = this.decode(document.bytes.as_deref())?;
                 let output = edit(&mut users)?;
                 Ok::<_, CommandError>((

@@ -18,7 +18,7 @@ use crate::command::table::{Entry, unknown_command};
 use crate::freshness::{Cached, uses_functions};
 use crate::gateway::{Gateway, PARTIAL_BYTES_MAX};
 use crate::pipeline::Footprint;
-use crate::routing::{Route, Spread, Stay, commands_of};
+use crate::routing::{Route, ShardHold, Spread, commands_of};
 
 /// How often a command that waits for a budget or for eviction tries again.
 const BUDGET_RETRY: Duration = Duration::from_millis(10);
@@ -55,7 +55,7 @@ pub(super) struct Admitted {
     pub(super) footprint: Footprint,
     pub(super) weight: usize,
     pub(super) reservation: Option<Reservation>,
-    pub(super) stay: Option<Stay>,
+    pub(super) hold: Option<ShardHold>,
 }
 
 impl Dispatcher {
@@ -74,8 +74,8 @@ impl Dispatcher {
         self.check_port(attempt)?;
         self.check_replay(attempt)?;
         self.check_permissions(attempt, cx)?;
-        let stay = self.route(attempt, hooks)?;
-        self.await_users_and_functions(attempt, stay.as_ref(), cx)?;
+        let hold = self.route(attempt, hooks)?;
+        self.await_users_and_functions(attempt, hold.as_ref(), cx)?;
         self.check_busy_script(attempt)?;
         self.check_subscribed_mode(attempt)?;
         self.check_role(attempt)?;
@@ -85,13 +85,13 @@ impl Dispatcher {
         self.queue_in_multi(attempt)?;
         self.fetch_code(attempt, cx)?;
         let weight = self.weigh(attempt);
-        let spread = self.await_pipeline(attempt, stay.as_ref(), weight)?;
+        let spread = self.await_pipeline(attempt, hold.as_ref(), weight)?;
         self.await_turn(attempt, weight, cx)?;
         let reservation = self.await_budgets(attempt, weight, cx)?;
 
         self.routing.spread = spread;
         let footprint = attempt.command.footprint.take().expect("the pipeline has admitted it");
-        Ok(Admitted { turn: attempt.command.turn.take(), footprint, weight, reservation, stay })
+        Ok(Admitted { turn: attempt.command.turn.take(), footprint, weight, reservation, hold })
     }
 
     #[inline]
@@ -133,7 +133,7 @@ impl Dispatcher {
 
     /// Finds the command's shard. `None` if it runs on the frontend as a whole.
     #[inline]
-    fn route(&mut self, attempt: &mut Attempt<'_>, hooks: &impl Hooks) -> Result<Option<Stay>, Stop> {
+    fn route(&mut self, attempt: &mut Attempt<'_>, hooks: &impl Hooks) -> Result<Option<ShardHold>, Stop> {
         let Self { gateway, session, routing, .. } = self;
         let (entry, command) = (attempt.entry, &mut *attempt.command);
         let words = &command.words;
@@ -145,7 +145,7 @@ impl Dispatcher {
         };
         match route.map_err(|error| self.abort(entry, error))? {
             Route::Frontend => Ok(None),
-            Route::Shard(stay) => Ok(Some(stay)),
+            Route::Shard(hold) => Ok(Some(hold)),
             Route::Wait { .. } if self.gateway.failover.is_leaving() && !hooks.is_movable() => {
                 Err(self.abort(entry, OpError::MOVING))
             }
@@ -163,15 +163,15 @@ impl Dispatcher {
     fn await_users_and_functions(
         &self,
         attempt: &mut Attempt<'_>,
-        stay: Option<&Stay>,
+        hold: Option<&ShardHold>,
         cx: &mut Context<'_>,
     ) -> Result<(), Stop> {
-        let Some(stay) = stay else { return Ok(()) };
+        let Some(hold) = hold else { return Ok(()) };
         let Command { words, confirmation, .. } = &mut *attempt.command;
         let functions =
             commands_of(&self.session, attempt.entry, words).any(|(entry, _)| uses_functions(entry));
         for cached in [Cached::Users].into_iter().chain(functions.then_some(Cached::Functions)) {
-            if confirmation.since(cx, &self.gateway, cached, stay.guard.shard.serving_since).is_pending() {
+            if confirmation.since(cx, &self.gateway, cached, hold.guard.shard.serving_since).is_pending() {
                 return Err(Stop::Wait);
             }
         }
@@ -271,14 +271,14 @@ impl Dispatcher {
     fn await_pipeline(
         &mut self,
         attempt: &mut Attempt<'_>,
-        stay: Option<&Stay>,
+        hold: Option<&ShardHold>,
         weight: usize,
     ) -> Result<Spread, Stop> {
         let Self { session, pipeline, routing, .. } = self;
         let (entry, Command { words, footprint, .. }) = (attempt.entry, &mut *attempt.command);
         let footprint = *footprint.get_or_insert_with(|| pipeline.footprint(session, entry, words));
         let spread = if pipeline.is_empty() { Spread::Nowhere } else { routing.spread };
-        let spread = if uses_data(entry) { spread.with(stay) } else { spread };
+        let spread = if uses_data(entry) { spread.with(hold) } else { spread };
         // Only a common log keeps a message behind the client's earlier writes.
         let may_overtake = spread == Spread::Several && footprint == Footprint::Any;
         if !may_overtake && pipeline.admits(footprint, weight) { Ok(spread) } else { Err(Stop::Wait) }

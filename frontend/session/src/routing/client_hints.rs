@@ -49,7 +49,7 @@ impl Session {
 
     /// Updates the hints that the client is a cluster client, from a command that it has sent while other frontends
     /// have shards too. `is_here` says whether this frontend serves the command's `slot`.
-    pub(crate) fn note_habit(&mut self, entry: &Entry, slot: Option<u16>, is_here: bool) {
+    pub(crate) fn note_command(&mut self, entry: &Entry, slot: Option<u16>, is_here: bool) {
         self.client_hints.knows_of_merge = false;
         match slot {
             Some(slot) if is_here => self.client_hints.hits |= 1 << (slot % 64),

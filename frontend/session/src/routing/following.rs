@@ -13,7 +13,7 @@ use tercet_coordinator::shards::{Destination, ShardGuard};
 use tercet_coordinator::{Coordinator, OpError};
 use tercet_runner::{Failure, Pending};
 
-use super::{Stay, UNSERVED, redirect};
+use super::{ShardHold, UNSERVED, redirect};
 use crate::Session;
 use crate::blocked::Blocked;
 use crate::clients::Client;
@@ -30,7 +30,7 @@ pub(crate) struct Restart {
     pub(crate) caller: tercet_hub::Caller,
 }
 
-impl Stay {
+impl ShardHold {
     /// Wraps a command's pending reply so that it holds this shard's guard until it is answered. A
     /// command that the shard's loss has left without effect is redirected if the successor serves.
     /// An EXEC with watched keys (`is_conditional`) fails as if they had changed.

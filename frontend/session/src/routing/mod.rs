@@ -33,7 +33,7 @@ const OUTDATED_FLUSH: &str =
 
 /// A running command's hold on its shard. A planned move of the shard waits until the guard in it
 /// is released.
-pub(super) struct Stay {
+pub(super) struct ShardHold {
     pub(super) guard: ShardGuard,
     /// The command's hash slot, by which it follows its shard when that moves. It is `None` for a
     /// command that does not follow: a script without keys, or one of an HTTP request.
@@ -41,7 +41,7 @@ pub(super) struct Stay {
 }
 
 pub(super) enum Route {
-    Shard(Stay),
+    Shard(ShardHold),
     /// The command needs no particular shard, and runs at this frontend.
     Frontend,
     /// The command's shard is moving, so it waits. The client is woken when the map of shards
@@ -100,8 +100,8 @@ pub(super) enum Spread {
 }
 
 impl Spread {
-    pub(super) fn with(self, stay: Option<&Stay>) -> Self {
-        let new = Self::One(stay.map(|stay| stay.guard.coordinator().partitions()));
+    pub(super) fn with(self, hold: Option<&ShardHold>) -> Self {
+        let new = Self::One(hold.map(|hold| hold.guard.coordinator().partitions()));
         if self == Self::Nowhere || self == new { new } else { Self::Several }
     }
 }
@@ -154,13 +154,13 @@ impl Routing {
         };
         search.slot = Some(named);
         if let Some(guard) = self.within.clone() {
-            return Ok(Route::Shard(Stay { guard, slot: None }));
+            return Ok(Route::Shard(ShardHold { guard, slot: None }));
         }
         let watched = queue.map(|_| session.watching.slots()).unwrap_or_default();
         let (slot, map) = (named.or(watched.first().copied()), shards.map());
         let place = slot.map(|slot| (slot, map.find(PartitionId::of_slot(slot))));
         if map.leads_elsewhere() && !matches!(place, Some((_, None))) {
-            session.note_habit(entry, slot, matches!(place, Some((_, Some(Destination::Here(_))))));
+            session.note_command(entry, slot, matches!(place, Some((_, Some(Destination::Here(_))))));
         }
         let commands = || commands_of(session, entry, words);
         let found = match place {
@@ -197,7 +197,7 @@ impl Routing {
         if watched.iter().any(|slot| !guard.coordinator().partitions().slots().contains(slot)) {
             return Err(CommandError::text(CROSSSLOT));
         }
-        Ok(Route::Shard(Stay { guard, slot }))
+        Ok(Route::Shard(ShardHold { guard, slot }))
     }
 
     fn wait(

@@ -266,7 +266,7 @@ impl Host for ScriptHost {
 
     fn call(&mut self, words: Vec<Bytes>) -> Result<Reply, Stop> {
         let reply = self.run(words).map_err(|halt| self.stop(halt))?;
-        self.scope.draft().foresee_from(&reply);
+        self.scope.draft().show_reply_to_scout(&reply);
         Ok(reply)
     }
 

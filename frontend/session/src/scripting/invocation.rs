@@ -180,7 +180,7 @@ impl Invocation {
             self.growth_refusal.filter(|_| code.flags().is_none()),
         );
         let (keys, args) = self.form.split(&self.words)?;
-        scope.draft().foresee(args);
+        scope.draft().show_to_scout(args);
         scope.draft().hold_back_accesses();
         host.confinement =
             self.shard.as_deref().map(|shard| Confinement::new(shard.clone(), keys, code.flags()));

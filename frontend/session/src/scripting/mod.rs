@@ -66,6 +66,6 @@ async fn compile<T: Send + 'static>(
     work: impl FnOnce(&mut Sandbox) -> Result<T, String> + Send + 'static,
 ) -> Result<T, Failure> {
     let sandboxes = sandboxes.clone();
-    let compiled = tercet_runner::aside(move || sandboxes.lend(work)).await?;
+    let compiled = tercet_runner::offload(move || sandboxes.lend(work)).await?;
     Ok(compiled.unwrap_or_else(|_| Err(NO_SANDBOX.to_owned())).map_err(CommandError::text)?)
 }

@@ -14,7 +14,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use tercet_common::PartitionId;
 use tercet_coordinator::OpError;
 use tercet_coordinator::shards::{Destination, Neighbour, ShardGuard, Shards};
-use tercet_rest::subrequest::{Arrival, Envelope, Forwarder, MISDIRECTED, Subrequest};
+use tercet_rest::subrequest::{Envelope, Forwarder, MISDIRECTED, Subrequest, SubrequestContext};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
@@ -64,7 +64,10 @@ pub(super) async fn accept(shared: &Shared, subrequest: Subrequest, request: Req
     if let Some(Target::Here(gateways, _under_way, guard)) = target(shared, &subrequest) {
         return gateways
             .rest
-            .run_subrequest(request, Arrival { subrequest, guard, body: None, has_run: false.into() })
+            .run_subrequest(
+                request,
+                SubrequestContext { subrequest, guard, body: None, has_run: false.into() },
+            )
             .await;
     }
     // An unread body resets its stream, and many resets close the connection.
@@ -89,7 +92,7 @@ impl Forwarder for Shared {
                     }
                     Err(Lost) => return Err(OpError::Uncertain),
                 }
-                if waiting_since.get_or_insert_with(Instant::now).elapsed() >= envelope.patience {
+                if waiting_since.get_or_insert_with(Instant::now).elapsed() >= envelope.shard_timeout {
                     return Err(if envelope.may_have_written.load(Ordering::Relaxed) {
                         OpError::Uncertain
                     } else {
@@ -117,7 +120,7 @@ async fn attempt(shared: &Shared, envelope: &Envelope) -> Result<Option<Response
         None => Ok(None),
         Some(Target::There(remote)) => Box::pin(send(shared, remote, envelope)).await,
         Some(Target::Here(gateways, _under_way, guard)) => {
-            let arrival = Arrival {
+            let arrival = SubrequestContext {
                 subrequest: envelope.subrequest.clone(),
                 guard,
                 body: Some(envelope.body.clone()),

@@ -8,7 +8,7 @@ use tercet_config::Config;
 use tercet_coordinator::OpError;
 use tercet_coordinator::gated::{GatedEngine, engine};
 use tercet_coordinator::shards::OwnShard;
-use tercet_rest::subrequest::{Arrival, Envelope, Forwarder, MISDIRECTED, Subrequest};
+use tercet_rest::subrequest::{Envelope, Forwarder, MISDIRECTED, Subrequest, SubrequestContext};
 use tercet_session::command::table::TABLE;
 use tercet_session::gateway::Gateway;
 
@@ -32,7 +32,7 @@ async fn a_scripts_own_error_does_not_count_as_misdirected() {
     for is_refused in [false, true] {
         let (engine, gateways) = gateways();
         let shard = OwnShard::new(gateways.resp.coordinator.clone());
-        let arrival = Arrival {
+        let arrival = SubrequestContext {
             subrequest: Subrequest::default(),
             guard: shard.enter(),
             body: Some(script.into()),
@@ -63,7 +63,7 @@ async fn a_refusal_after_a_lost_answer_is_uncertain() {
             body: Default::default(),
             only_reads: false,
             has_receipt: true,
-            patience: Duration::ZERO,
+            shard_timeout: Duration::ZERO,
             may_have_written: Arc::new(may_have_written.into()),
         };
         assert_eq!(shared.deliver(&envelope).await.map(|response| response.status().as_u16()), expected);

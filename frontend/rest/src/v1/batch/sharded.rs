@@ -8,10 +8,10 @@ use tercet_common::PartitionId;
 use tercet_session::budget::Reserved;
 
 use super::BatchResult;
+use crate::fan_out::{ShardedRequest, lost};
 use crate::idempotency::digest;
 use crate::json;
 use crate::problem::{Kind, Problem};
-use crate::spread::{Spread, lost};
 use crate::subrequest::MISDIRECTED;
 
 #[derive(Serialize, Deserialize)]
@@ -37,21 +37,21 @@ struct Unanswered<'a> {
     text: &'a RawValue,
 }
 
-pub(crate) async fn serve(spread: &Spread) -> Result<Response, Problem> {
-    let (caller, body) = (&spread.caller, &spread.whole.body);
-    let (atomic, operations) = super::parse(caller, caller.app.database(&spread.whole.head.uri)?, body)?;
+pub(crate) async fn serve(sharded: &ShardedRequest) -> Result<Response, Problem> {
+    let (caller, body) = (&sharded.caller, &sharded.whole.body);
+    let (atomic, operations) = super::parse(caller, caller.app.database(&sharded.whole.head.uri)?, body)?;
     let partitions: Vec<_> = operations.into_iter().map(|operation| operation.key().partition()).collect();
     if atomic || partitions.is_empty() {
-        return spread.pass_to(partitions.first().copied()).await;
+        return sharded.pass_to(partitions.first().copied()).await;
     }
     let all = json::parse::<Operations<'_>>(body)?.operations.into_iter().zip(partitions).zip(0..);
-    let groups = spread
+    let groups = sharded
         .by_shard(all.map(|((text, partition), place)| Unanswered { place, partition, text }), |it| {
             it.partition
         });
     let digest = caller.idempotency.map_or(0, |_| digest(std::slice::from_ref(body)));
     let (results, held): (Vec<_>, Vec<_>) =
-        try_join_all(groups.into_iter().map(|group| run(spread, group, digest))).await?.into_iter().unzip();
+        try_join_all(groups.into_iter().map(|group| run(sharded, group, digest))).await?.into_iter().unzip();
     let mut results: Vec<_> = results.into_iter().flatten().collect();
     results.sort_by_key(|(place, _)| *place);
     let held = caller.app.gateway.memory.charge(held.into_iter().map(|held| held.amount()).sum());
@@ -62,19 +62,19 @@ pub(crate) async fn serve(spread: &Spread) -> Result<Response, Problem> {
 /// the hash of the whole batch's body. Returns each operation's index in the batch with its result, and the
 /// memory reserved for the results.
 async fn run(
-    spread: &Spread,
+    sharded: &ShardedRequest,
     mut left: Vec<Unanswered<'_>>,
     digest: u128,
 ) -> Result<(Vec<(u32, Box<RawValue>)>, Reserved), Problem> {
     let (mut answered, mut held) = (Vec::new(), Reserved::default());
     let failure = |problem: Problem| to_raw_value(&BatchResult::from(problem)).unwrap_or_default();
     while let Some(first) = left.first() {
-        let mut envelope = spread.envelope(Some(first.partition));
+        let mut envelope = sharded.envelope(Some(first.partition));
         envelope.subrequest.digest = digest.to_be_bytes().to_vec();
         envelope.subrequest.places = left.iter().map(|it| it.place).collect();
         envelope.body =
             json::to_string(&Operations { operations: left.iter().map(|it| it.text).collect() }).into();
-        let results = spread.fetch(&envelope, &mut held).await.and_then(|answer| {
+        let results = sharded.fetch(&envelope, &mut held).await.and_then(|answer| {
             let results = json::parse(answer.body()).ok().map(|Results { results }| results);
             results.filter(|results| results.len() == left.len()).ok_or_else(|| lost(&envelope))
         });

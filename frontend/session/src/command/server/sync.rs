@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use bytes::BytesMut;
 use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Tips, quoted};
 use tercet_followers::{
-    Abilities, Dialect, MarkedFile, Peer, Position, Request, SiteRequest, SnapshotEncoder,
+    Dialect, FollowerFeatures, MarkedFile, Peer, Position, Request, SiteRequest, SnapshotEncoder,
 };
 use tercet_runner::{Failure, Pending};
 use tokio::sync::mpsc;
@@ -74,7 +74,7 @@ fn psync(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Co
         return Err(CommandError::text("LOADING this cluster has yet to load a snapshot of its own source"));
     }
     let field_expiry = options.is_redis_8 || config.follower_field_expiry;
-    let redis = Dialect::Redis(Abilities { field_expiry, json: config.follower_json });
+    let redis = Dialect::Redis(FollowerFeatures { field_expiry, json: config.follower_json });
     let client = &context.session.client;
     let host = options
         .announced_host

@@ -48,7 +48,7 @@ fn exec(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandErr
     let (gateway, coordinator, mut session) =
         (context.gateway.clone(), context.coordinator.clone(), context.session.fork());
     session.sequence.id = context.session.sequence.id.take();
-    let started = tercet_runner::aside(move || {
+    let started = tercet_runner::offload(move || {
         let (gateway, coordinator, session) = (&gateway, &coordinator, &mut session);
         start(&mut SessionContext { gateway, session, may_wait: false, coordinator }, queue, watched)
     });

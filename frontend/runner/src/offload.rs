@@ -7,12 +7,12 @@ use tercet_coordinator::pools::Pool;
 
 use super::Failure;
 
-static ASIDE: LazyLock<Pool> = LazyLock::new(|| Pool::new(2));
+static OFFLOAD_POOL: LazyLock<Pool> = LazyLock::new(|| Pool::new(2));
 
 /// Runs slow `work` on a thread, where it holds up no other client, and returns its result. The work must not
 /// wait for anything, because only two such threads run at a time.
-pub async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Failure> {
-    in_pool(&ASIDE, work).await
+pub async fn offload<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Failure> {
+    in_pool(&OFFLOAD_POOL, work).await
 }
 
 /// Waits for a free place in the pool `threads`, runs `work` on a thread, and returns its result. Fails if

@@ -31,7 +31,7 @@ const LEADER: PartitionId = PartitionId::MIN;
 
 /// A client's request at the frontend that has received it, from where its subrequests are sent to the
 /// shards.
-pub(super) struct Spread {
+pub(super) struct ShardedRequest {
     pub(super) caller: Caller,
     pub(super) forwarder: Arc<dyn Forwarder>,
     /// The client's whole request, packed as a subrequest that has no destination partition yet.
@@ -59,25 +59,25 @@ pub(super) async fn serve(
 ) -> Result<Response, Problem> {
     use Endpoint as E;
     let (head, body) = request.into_parts();
-    let mut spread = Spread::new(app, forwarder, head.clone()).await?;
+    let mut sharded = ShardedRequest::new(app, forwarder, head.clone()).await?;
     if matches!(endpoint, E::AdminStatus | E::Workers | E::Help) {
-        spread.whole.patience = STATUS_TIMEOUT;
-        return Ok(match spread.pass_to(Some(LEADER)).await {
+        sharded.whole.shard_timeout = STATUS_TIMEOUT;
+        return Ok(match sharded.pass_to(Some(LEADER)).await {
             Ok(response) => response,
             Err(_) => next.run(Request::from_parts(head, body)).await,
         });
     }
     let received = match endpoint {
         E::Put if keys::is_typed(&head.headers) => {
-            spread.caller.receive_up_to(body, app.gateway.command_bytes_max()).await?
+            sharded.caller.receive_up_to(body, app.gateway.command_bytes_max()).await?
         }
-        E::Elements => spread.caller.receive_up_to(body, app.gateway.command_bytes_max()).await?,
+        E::Elements => sharded.caller.receive_up_to(body, app.gateway.command_bytes_max()).await?,
         E::Batch | E::Upstash if api::path_command(&head).is_none() => {
-            spread.caller.receive_json(body).await?
+            sharded.caller.receive_json(body).await?
         }
-        _ => spread.caller.receive(body).await?,
+        _ => sharded.caller.receive(body).await?,
     };
-    spread.whole.body = received.value.clone();
+    sharded.whole.body = received.value.clone();
     let target = &head.uri;
     let partition = match endpoint {
         E::Get | E::Put | E::Delete => app.key(keys::PREFIX, target)?.partition(),
@@ -85,16 +85,16 @@ pub(super) async fn serve(
         E::Elements => path::key(Database::ZERO, path::segment(target, 3)?)?.partition(),
         E::List => listing::partition_of_cursor(target),
         E::AdminScrub => scrub::partition(target)?,
-        E::Worker => return listing::sharded::serve(spread).await,
-        E::Batch => return batch::sharded::serve(&spread).await,
-        E::Upstash => return upstash::sharded::serve(spread).await,
-        E::Changes => return resume::serve(spread).await,
+        E::Worker => return listing::sharded::serve(sharded).await,
+        E::Batch => return batch::sharded::serve(&sharded).await,
+        E::Upstash => return upstash::sharded::serve(sharded).await,
+        E::Changes => return resume::serve(sharded).await,
         _ => LEADER,
     };
-    spread.pass_to(Some(partition)).await
+    sharded.pass_to(Some(partition)).await
 }
 
-impl Spread {
+impl ShardedRequest {
     async fn new(app: &Arc<App>, forwarder: Arc<dyn Forwarder>, mut head: Parts) -> Result<Self, Problem> {
         let caller = Caller::from_request_parts(&mut head, app).await?;
         // The subrequest passes a router again, which would add to the extensions of this one.
@@ -107,7 +107,7 @@ impl Spread {
             only_reads: api::only_reads(&head),
             may_have_written: Arc::default(),
             has_receipt: caller.idempotency.is_some(),
-            patience: app.coordinator.shards().map(|shards| shards.patience).unwrap_or_default(),
+            shard_timeout: app.coordinator.shards().map(|shards| shards.patience).unwrap_or_default(),
             head,
         };
         Ok(Self { caller, forwarder, whole })
