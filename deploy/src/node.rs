@@ -94,7 +94,7 @@ fn table(parts: &[PartStatus]) -> Table {
             part.id.clone(),
             part.kind.name().to_owned(),
             part.pid.map_or_else(|| "–".to_owned(), |pid| pid.to_string()),
-            part.told(),
+            part.describe(),
             part.address.clone(),
             format!("{} ago", tercet_cli::units::age(part.age_ms())),
         ]);

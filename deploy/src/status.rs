@@ -52,7 +52,7 @@ fn missing(at: &FrontendAt) -> String {
         _ => return String::new(),
     };
     let missing = parts.iter().filter(|part| part.retry_at.is_some() || part.restarts > 0);
-    let texts = missing.map(|part| format!("{} {}{}", part.id, part.told(), remedy(part)));
+    let texts = missing.map(|part| format!("{} {}{}", part.id, part.describe(), remedy(part)));
     texts.map(|text| format!("\n{}", wrapped(&text, 2))).collect()
 }
 

@@ -15,13 +15,13 @@ use tokio::process::Command;
 #[derive(Clone, Debug)]
 pub(super) struct Account {
     /// The user that runs PostgreSQL in place of root, or `None` if it runs as the supervisor's own user.
-    lent: Option<Lent>,
+    run_as: Option<RunAsUser>,
     /// The supervisor's and the workers' user: the one that PostgreSQL lets in.
     pub(super) own_name: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Lent {
+struct RunAsUser {
     name: String,
     uid: Uid,
     gid: Gid,
@@ -52,7 +52,7 @@ impl Account {
                     "user id {uid} has no name, which PostgreSQL demands: give it an entry in /etc/passwd"
                 )
             })?;
-            return Ok(Self { lent: None, own_name: own.name });
+            return Ok(Self { run_as: None, own_name: own.name });
         }
         let user = match owner {
             Some(owner) => User::from_uid(owner)?,
@@ -65,31 +65,31 @@ impl Account {
             );
         };
         let own_name = User::from_uid(uid)?.map_or_else(|| "root".to_owned(), |own| own.name);
-        Ok(Self { lent: Some(Lent { name: user.name, uid: user.uid, gid: user.gid }), own_name })
+        Ok(Self { run_as: Some(RunAsUser { name: user.name, uid: user.uid, gid: user.gid }), own_name })
     }
 
     /// The name of the user that PostgreSQL runs as in place of root.
     pub(super) fn lent_name(&self) -> Option<&str> {
-        self.lent.as_ref().map(|lent| lent.name.as_str())
+        self.run_as.as_ref().map(|run_as| run_as.name.as_str())
     }
 
     /// Makes `command` run as this account.
     pub(super) fn run(&self, command: &mut Command) {
-        if let Some(lent) = &self.lent {
-            command.uid(lent.uid.as_raw()).gid(lent.gid.as_raw());
+        if let Some(run_as) = &self.run_as {
+            command.uid(run_as.uid.as_raw()).gid(run_as.gid.as_raw());
         }
     }
 
     /// The mode of directories that this account must pass through but not list.
     pub(super) fn passage_mode(&self) -> u32 {
-        if self.lent.is_some() { 0o711 } else { 0o700 }
+        if self.run_as.is_some() { 0o711 } else { 0o700 }
     }
 
     /// Creates `dir`, for this account alone.
     pub(super) fn create_private_dir(&self, dir: &Path) -> anyhow::Result<()> {
         create_dir(dir, 0o700)?;
-        if let Some(lent) = &self.lent {
-            chown(dir, Some(lent.uid), Some(lent.gid))
+        if let Some(run_as) = &self.run_as {
+            chown(dir, Some(run_as.uid), Some(run_as.gid))
                 .with_context(|| format!("giving {} away", dir.display()))?;
         }
         Ok(())
@@ -97,14 +97,14 @@ impl Account {
 
     /// Fails, naming the directory in the way, if the account cannot reach `path`.
     pub(super) fn check_passage(&self, path: &Path) -> anyhow::Result<()> {
-        let Some(lent) = &self.lent else { return Ok(()) };
+        let Some(run_as) = &self.run_as else { return Ok(()) };
         let path = path.canonicalize().with_context(|| format!("finding {}", path.display()))?;
-        match blocked_at(&path, lent.uid, lent.gid)? {
+        match blocked_at(&path, run_as.uid, run_as.gid)? {
             None => Ok(()),
             Some((dir, mode)) => bail!(
                 "PostgreSQL runs as `{}`, because it refuses to run as root, and that user may not enter {} (mode \
                  {mode:04o}): choose another place with --data-dir, or `chmod o+x {}`",
-                lent.name,
+                run_as.name,
                 dir.display(),
                 dir.display(),
             ),

@@ -256,11 +256,11 @@ impl Cluster {
                 biased;
                 Some(news) = news.recv() => {
                     match &news {
-                        PartEvent::Failed(failure) if failure.kind == Kind::Frontend => bail!(failure.told()),
+                        PartEvent::Failed(failure) if failure.kind == Kind::Frontend => bail!(failure.describe()),
                         PartEvent::Failed(failure) => {
                             failed.insert(node_of(&failure.id).to_owned());
                             if failed.len() == n {
-                                bail!("no worker has come up; {}", failure.told());
+                                bail!("no worker has come up; {}", failure.describe());
                             }
                         }
                         PartEvent::Recovered { id, .. } => _ = failed.remove(node_of(id)),
@@ -442,7 +442,7 @@ impl Supervised for ControlHandler {
         })
     }
 
-    fn said(&self, text: &str) {
+    fn print_result(&self, text: &str) {
         self.progress.say(text);
     }
 }

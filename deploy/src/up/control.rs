@@ -65,7 +65,7 @@ pub(super) trait Supervised: 'static {
     fn replace<'a>(&'a self, worker: &'a str) -> LocalBoxFuture<'a, Result<String, String>>;
     fn look(&self, drained: Option<String>) -> LocalBoxFuture<'_, ()>;
     /// Prints `text`, the result of a request, on the terminal of `tercet up`.
-    fn said(&self, text: &str);
+    fn print_result(&self, text: &str);
 }
 
 /// Opens the socket at `path`, for its owner only.
@@ -130,7 +130,7 @@ async fn respond(request: Request, cluster: &impl Supervised) -> Answer {
     let parts = cluster.parts();
     let done = |outcome: Result<String, String>| match outcome {
         Ok(message) => {
-            cluster.said(&message);
+            cluster.print_result(&message);
             Answer::Done { message }
         }
         Err(error) => Answer::Failed { error },
@@ -198,7 +198,7 @@ mod tests {
             Box::pin(async {})
         }
 
-        fn said(&self, _: &str) {}
+        fn print_result(&self, _: &str) {}
     }
 
     #[tokio::test]

@@ -384,7 +384,7 @@ impl Call {
             PartEvent::Recovered { text, .. } => return text.clone(),
             PartEvent::Failed(failure) => failure,
         };
-        let mut text = failure.told();
+        let mut text = failure.describe();
         let Failure { id, kind, goes_on, .. } = failure;
         let node = |action: &str, id: &str| format!("{} node {action} {id}{}", self.program, self.options);
         if *goes_on {

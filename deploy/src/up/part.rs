@@ -110,7 +110,7 @@ impl PartStatus {
     }
 
     /// Describes the part's state for the user, with its cause, its restarts and the time until the next attempt.
-    pub(crate) fn told(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let mut text = self.state.name().to_owned();
         if let Some(detail) = &self.detail {
             text.push_str(&format!(" ({detail})"));
@@ -205,7 +205,7 @@ pub(super) struct Failure {
 
 impl Failure {
     /// Describes the failure for the user, with the last lines of the part's log.
-    pub(super) fn told(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         let Self { id, how, log, tail, .. } = self;
         let mut text = format!("{id} {how}");
         if !tail.is_empty() {
@@ -415,7 +415,7 @@ impl Part {
                 // It has exited or does not respond. Either way, kill any remaining processes.
                 self.end_at_once().await;
                 let goes_on = !self.hurry.is_cancelled();
-                Err(self.failed(format!("did not start: {why}"), spoke, goes_on).told())
+                Err(self.failed(format!("did not start: {why}"), spoke, goes_on).describe())
             }
         }
     }

@@ -15,7 +15,7 @@ use super::change::Change;
 use super::copying::Copying;
 use super::damage::Finding;
 use super::membership::{Place, Role};
-use super::read::Wanted;
+use super::read::ReadRequest;
 use super::scan::Scan;
 use super::{RowId, Ticket, fence};
 use crate::store::{PartitionChange, PartitionRecord};
@@ -76,7 +76,7 @@ pub(super) struct PromiseWaiter {
 #[derive(Debug)]
 pub(super) enum Continuation {
     AnswerPrepared,
-    Read { row_id: RowId, wanted: Wanted },
+    Read { row_id: RowId, wanted: ReadRequest },
     Scan(Scan),
     Change(Box<Change>),
 }

@@ -10,7 +10,7 @@ use tercet_common::{Epoch, Key, PartitionId, Promise, Refusal, ReplicaReply};
 
 use super::barrier::Mark;
 use super::partition::{Continuation, PromiseWaiter};
-use super::read::Wanted;
+use super::read::ReadRequest;
 use super::{Replica, RowId, Ticket, fence};
 use crate::store::StoreError;
 
@@ -36,7 +36,7 @@ impl Replica {
             return self.get(ticket, row_id, promise.epoch, key, false);
         }
         self.check_promise(row_id.partition, promise)?;
-        let wanted = Wanted { epoch: promise.epoch, key, digest: false };
+        let wanted = ReadRequest { epoch: promise.epoch, key, digest: false };
         self.await_promise(ticket, row_id.partition, promise, Continuation::Read { row_id, wanted })
     }
 
@@ -48,7 +48,7 @@ impl Replica {
         key: Key,
         digest: bool,
     ) -> Result<(), Refusal> {
-        let wanted = Wanted { epoch, key, digest };
+        let wanted = ReadRequest { epoch, key, digest };
         // A new epoch is a fence. Before anything is answered in it, it must be durable and all
         // writes of older epochs must have ended.
         let fenced = mutants::on(Mutant::EpochWithoutFence);

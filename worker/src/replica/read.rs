@@ -16,7 +16,7 @@ pub struct ReadId(u64);
 
 /// A request to read one key's row, or only its digest, which the replica has admitted.
 #[derive(Clone, Debug)]
-pub(super) struct Wanted {
+pub(super) struct ReadRequest {
     /// The epoch in which it was admitted.
     pub(super) epoch: Epoch,
     pub(super) key: Key,
@@ -24,7 +24,7 @@ pub(super) struct Wanted {
 }
 
 impl Replica {
-    pub(super) fn look_up(&mut self, ticket: Ticket, row_id: RowId, wanted: Wanted) {
+    pub(super) fn look_up(&mut self, ticket: Ticket, row_id: RowId, wanted: ReadRequest) {
         let mut cached = self.cache.get(&row_id);
         if cached.take_if(|row| row.as_deref().is_some_and(Row::is_damaged)).is_some() {
             self.found(row_id, Damage::Header);
@@ -44,7 +44,7 @@ impl Replica {
         &mut self,
         ticket: Ticket,
         row_id: RowId,
-        wanted: &Wanted,
+        wanted: &ReadRequest,
         stored: Result<Option<&Row>, Damage>,
     ) {
         let reply = self.version(row_id, wanted, stored).unwrap_or_else(ReplicaReply::Refused);
@@ -54,7 +54,7 @@ impl Replica {
     fn version(
         &self,
         row_id: RowId,
-        wanted: &Wanted,
+        wanted: &ReadRequest,
         stored: Result<Option<&Row>, Damage>,
     ) -> Result<ReplicaReply, Refusal> {
         let (partition, hash) = (self.partition(row_id), row_id.hash);

@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 use tercet_common::Row;
 
 use super::copying::Copying;
-use super::read::Wanted;
+use super::read::ReadRequest;
 use super::writes::Writer;
 use super::{RowId, Ticket};
 
@@ -20,7 +20,7 @@ use super::{RowId, Ticket};
 pub(super) enum Asker {
     Reader {
         ticket: Ticket,
-        wanted: Wanted,
+        wanted: ReadRequest,
     },
     /// A write at or below the partition's GC threshold, which is allowed only if the look-up finds a row for its key.
     GcThresholdCheck {
@@ -142,7 +142,7 @@ mod tests {
         let key = Key::new(Database::ZERO, format!("key{n}")).unwrap();
         let ticket = Ticket { caller: 0, id: n, op: Op::Get, arrived_us: 0 };
         let row_id = RowId::of(&key);
-        let wanted = Wanted { epoch: Epoch(1), key, digest: false };
+        let wanted = ReadRequest { epoch: Epoch(1), key, digest: false };
         queue.push(row_id, Asker::Reader { ticket, wanted });
     }
 

@@ -72,11 +72,11 @@ impl Client {
 
     /// Like [`Self::another`], but it soon gives up on a silent server, whose successor may be waiting at the same
     /// address. The timeout doubles with each lost connection, so that a slow command succeeds in the end.
-    pub(crate) fn impatient(&self, timeout: Duration) -> Self {
+    pub(crate) fn with_short_timeout(&self, timeout: Duration) -> Self {
         Self::new(Server { timeout: Some(timeout), ..self.server.clone() })
     }
 
-    /// The timeout of the next connection, if this client is [impatient](Self::impatient).
+    /// The timeout of the next connection, if this client was made by [`Self::with_short_timeout`].
     pub(crate) fn timeout(&self) -> Option<Duration> {
         self.server
             .timeout
@@ -273,7 +273,7 @@ mod tests {
                 connections.push(connection);
             }
         });
-        let mut client = Client::new(server).impatient(Duration::from_millis(20));
+        let mut client = Client::new(server).with_short_timeout(Duration::from_millis(20));
         assert_eq!(client.call::<String>(&cmd("PING")).unwrap(), "PONG");
     }
 
@@ -283,7 +283,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let server = Server::parse(&listener.local_addr().unwrap().to_string(), None).unwrap();
         let first = Duration::from_millis(20);
-        let mut client = Client::new(server).impatient(first);
+        let mut client = Client::new(server).with_short_timeout(first);
         for factor in [2, 4] {
             assert!(client.handshake(|client| client.dial()?.call::<()>(&cmd("PING"))).is_err());
             assert_eq!(client.timeout(), Some(first * factor));

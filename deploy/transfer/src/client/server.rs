@@ -64,7 +64,7 @@ pub(crate) struct Server {
     pub(super) user: Option<Vec<u8>>,
     pub(super) password: Option<Vec<u8>>,
     pub(crate) database: Option<u64>,
-    /// A timeout that replaces the default timeouts of connections, if set. See [`Client::impatient`].
+    /// A timeout that replaces the default timeouts of connections, if set. See [`Client::with_short_timeout`].
     pub(super) timeout: Option<Duration>,
 }
 

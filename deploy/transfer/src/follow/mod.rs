@@ -172,8 +172,8 @@ pub(super) fn run(
     report: &mut dyn FnMut(Event),
 ) -> anyhow::Result<String> {
     let mut import = Import {
-        source: source.impatient(SILENCE_MAX),
-        cluster: &mut cluster.impatient(SILENCE_MAX),
+        source: source.with_short_timeout(SILENCE_MAX),
+        cluster: &mut cluster.with_short_timeout(SILENCE_MAX),
         options,
         report,
         users: options.users.then(Users::default),
