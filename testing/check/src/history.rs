@@ -3,7 +3,7 @@
 
 /// How an operation ended, as its client saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome<A> {
+pub enum OperationOutcome<A> {
     Answered {
         answer: A,
         /// The time at which the answer arrived. It is never before the time of the call.
@@ -21,7 +21,7 @@ pub enum Outcome<A> {
 pub struct Operation<C, A> {
     pub command: C,
     pub called: u64,
-    pub outcome: Outcome<A>,
+    pub outcome: OperationOutcome<A>,
 }
 
 /// The interval in which an operation took effect, if it did: not before `called`, and not after `returned`.
@@ -35,25 +35,25 @@ pub struct Span {
 
 impl<C, A> Operation<C, A> {
     pub fn answered(command: C, called: u64, answer: A, at: u64) -> Self {
-        Self { command, called, outcome: Outcome::Answered { answer, at } }
+        Self { command, called, outcome: OperationOutcome::Answered { answer, at } }
     }
 
     pub fn uncertain(command: C, called: u64) -> Self {
-        Self { command, called, outcome: Outcome::Uncertain }
+        Self { command, called, outcome: OperationOutcome::Uncertain }
     }
 
     pub fn span(&self) -> Span {
         let returned = match self.outcome {
-            Outcome::Answered { at, .. } => at,
-            Outcome::NotApplied | Outcome::Uncertain => u64::MAX,
+            OperationOutcome::Answered { at, .. } => at,
+            OperationOutcome::NotApplied | OperationOutcome::Uncertain => u64::MAX,
         };
         Span { called: self.called, returned }
     }
 
     pub fn answer(&self) -> Option<&A> {
         match &self.outcome {
-            Outcome::Answered { answer, .. } => Some(answer),
-            Outcome::NotApplied | Outcome::Uncertain => None,
+            OperationOutcome::Answered { answer, .. } => Some(answer),
+            OperationOutcome::NotApplied | OperationOutcome::Uncertain => None,
         }
     }
 }

@@ -11,8 +11,8 @@
 //!   client 2                                 |-- GET k: nil --|    a violation: the SET had returned
 //! ```
 //!
-//! An operation with an unknown outcome ([`Outcome::Uncertain`]) may take effect at any time after
-//! its call, or never. One that was refused ([`Outcome::NotApplied`]) must not have taken effect,
+//! An operation with an unknown outcome ([`OperationOutcome::Uncertain`]) may take effect at any time after
+//! its call, or never. One that was refused ([`OperationOutcome::NotApplied`]) must not have taken effect,
 //! so it is left out, and a trace of it in a later answer is a violation.
 //!
 //! The search is exponential in the worst case, so it has a budget. [`Verdict::Undecided`] is not a
@@ -26,7 +26,7 @@ mod string;
 
 pub use collection::Edit;
 pub use counter::{Counter, CounterFault};
-pub use history::{Operation, Outcome, Span};
+pub use history::{Operation, OperationOutcome, Span};
 pub use search::{Model, Verdict, check};
 pub use string::{Answer, Command, StringModel, StringState};
 

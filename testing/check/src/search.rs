@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
 
-use crate::history::{Operation, Outcome, Span};
+use crate::history::{Operation, OperationOutcome, Span};
 
 /// A sequential specification: how one object, usually a key, behaves when operations run one at a time. Histories are
 /// checked against it.
@@ -119,13 +119,13 @@ enum Pick {
 
 impl<'a, M: Model> Search<'a, M> {
     fn new(model: &'a M, history: &'a [Operation<M::Command, M::Answer>]) -> Self {
-        let those = |wanted: fn(&Outcome<M::Answer>) -> bool| {
+        let those = |wanted: fn(&OperationOutcome<M::Answer>) -> bool| {
             let mut some: Vec<usize> = (0..history.len()).filter(|&i| wanted(&history[i].outcome)).collect();
             some.sort_by_key(|&i| history[i].called);
             some
         };
-        let required = those(|outcome| matches!(outcome, Outcome::Answered { .. }));
-        let open = those(|outcome| matches!(outcome, Outcome::Uncertain));
+        let required = those(|outcome| matches!(outcome, OperationOutcome::Answered { .. }));
+        let open = those(|outcome| matches!(outcome, OperationOutcome::Uncertain));
         let equal =
             |i: usize, j: usize| model.interchangeable(&history[open[i]].command, &history[open[j]].command);
         let equal_before = (0..open.len()).map(|i| (0..i).rev().find(|&j| equal(i, j))).collect();
@@ -378,7 +378,8 @@ mod tests {
 
     #[test]
     fn a_refused_write_must_leave_no_trace() {
-        let refused = || Operation { command: Access::Write(7), called: 0, outcome: Outcome::NotApplied };
+        let refused =
+            || Operation { command: Access::Write(7), called: 0, outcome: OperationOutcome::NotApplied };
         assert!(judge(&[refused(), read(0, 1, 2)]).is_linearizable());
         assert!(!judge(&[refused(), read(7, 1, 2)]).is_linearizable());
     }
@@ -422,25 +423,27 @@ mod tests {
             return true;
         }
         let horizon = left().map(|i| history[i].span().returned).min().unwrap_or(u64::MAX);
-        left().filter(|&i| history[i].outcome != Outcome::NotApplied && history[i].called <= horizon).any(
-            |i| {
+        left()
+            .filter(|&i| history[i].outcome != OperationOutcome::NotApplied && history[i].called <= horizon)
+            .any(|i| {
                 let event = &history[i];
                 let after = Register.step(&state, &event.command, event.answer(), event.span());
                 after.into_iter().any(|next| brute_force(history, done | 1 << i, next))
-            },
-        )
+            })
     }
 
     fn any_operation() -> impl Strategy<Value = Operation<Access, u32>> {
         let command = prop_oneof![(1..3u32).prop_map(Access::Write), Just(Access::Read)];
         let outcome = prop_oneof![
-            4 => (0..3u32, 0..8u64).prop_map(|(answer, at)| Outcome::Answered { answer, at }),
-            1 => Just(Outcome::NotApplied),
-            2 => Just(Outcome::Uncertain),
+            4 => (0..3u32, 0..8u64).prop_map(|(answer, at)| OperationOutcome::Answered { answer, at }),
+            1 => Just(OperationOutcome::NotApplied),
+            2 => Just(OperationOutcome::Uncertain),
         ];
         (command, 0..12u64, outcome).prop_map(|(command, called, outcome)| {
             let outcome = match outcome {
-                Outcome::Answered { answer, at } => Outcome::Answered { answer, at: called + at },
+                OperationOutcome::Answered { answer, at } => {
+                    OperationOutcome::Answered { answer, at: called + at }
+                }
                 other => other,
             };
             Operation { command, called, outcome }

@@ -187,7 +187,7 @@ impl Model for StringModel {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Operation, Outcome};
+    use crate::history::{Operation, OperationOutcome};
     use crate::search::{Verdict, check};
 
     type Event = Operation<Command, Answer>;
@@ -339,7 +339,8 @@ mod tests {
 
     #[test]
     fn a_refused_append_leaves_no_trace() {
-        let refused = || Operation { command: append("x"), called: 10, outcome: Outcome::NotApplied };
+        let refused =
+            || Operation { command: append("x"), called: 10, outcome: OperationOutcome::NotApplied };
         assert!(fits(&[done(0, set("a")), refused(), sees(20, Some("a"))]));
         assert!(!fits(&[done(0, set("a")), refused(), sees(20, Some("ax"))]));
     }

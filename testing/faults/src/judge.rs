@@ -2,7 +2,9 @@
 
 use std::fmt::Write;
 
-use tercet_check::{Answer, Command, CounterFault, DEFAULT_BUDGET, Outcome, StringModel, Verdict, check};
+use tercet_check::{
+    Answer, Command, CounterFault, DEFAULT_BUDGET, OperationOutcome, StringModel, Verdict, check,
+};
 
 use crate::load::{CounterRecord, Event, KeyRecord, Record};
 use crate::violation::{Class, Violation};
@@ -86,9 +88,9 @@ fn line(event: &Event) -> String {
     #[expect(clippy::cast_precision_loss, reason = "for people")]
     let ms = |micros: u64| format!("{:>12.3} ms", micros as f64 / 1000.0);
     let ended = match &event.outcome {
-        Outcome::Answered { answer, at } => format!("{}  {}", ms(*at), answer_text(answer)),
-        Outcome::NotApplied => format!("{:>15}  refused", "–"),
-        Outcome::Uncertain => format!("{:>15}  uncertain", "?"),
+        OperationOutcome::Answered { answer, at } => format!("{}  {}", ms(*at), answer_text(answer)),
+        OperationOutcome::NotApplied => format!("{:>15}  refused", "–"),
+        OperationOutcome::Uncertain => format!("{:>15}  uncertain", "?"),
     };
     format!("{} to {ended} ← {}", ms(event.called), command_text(&event.command))
 }

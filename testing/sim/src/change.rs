@@ -33,7 +33,7 @@ use crate::world::{Event, World};
 const COPIES_MAX: u32 = 6;
 /// The chance, in percent, that the simulated driver aborts a ring change for no reason, each time that it looks at a
 /// joint partition.
-const WHIMS: u64 = 2;
+const RANDOM_ABORT_PERCENT: u64 = 2;
 
 impl World {
     /// Makes an operator request a random ring change at one frontend, or a different change at each of them.
@@ -227,8 +227,8 @@ impl World {
                 if joining_replicas(group).all(done) {
                     Some(RingTransition::Complete)
                 } else {
-                    let whim = !self.calm && self.random.percent(WHIMS);
-                    (hopeless || whim).then_some(RingTransition::Abort)
+                    let aborts_at_random = !self.calm && self.random.percent(RANDOM_ABORT_PERCENT);
+                    (hopeless || aborts_at_random).then_some(RingTransition::Abort)
                 }
             } else {
                 let lost = group.replicas.iter().position(gone);

@@ -1,6 +1,6 @@
 //! Issues the clients' commands and records the replies.
 
-use tercet_check::Outcome;
+use tercet_check::OperationOutcome;
 use tercet_coordinator::ReadLevel;
 use tercet_core::op::OpError;
 use tercet_core::{Missed, WorkerIx};
@@ -171,9 +171,9 @@ impl World {
             format!("#{operation} {command:?} is told {told:?}")
         });
         let outcome = match &result {
-            Ok(told) => Outcome::Answered { answer: told.answer, at: self.now },
-            Err(OpError::Uncertain) if command != Command::Get => Outcome::Uncertain,
-            Err(_) => Outcome::NotApplied,
+            Ok(told) => OperationOutcome::Answered { answer: told.answer, at: self.now },
+            Err(OpError::Uncertain) if command != Command::Get => OperationOutcome::Uncertain,
+            Err(_) => OperationOutcome::NotApplied,
         };
         if !self.record.end(operation, outcome) {
             return self.violate(format!("#{operation} was answered twice"));

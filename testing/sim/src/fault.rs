@@ -1,7 +1,7 @@
 //! Injects the faults of a schedule's plan, at random times and on random workers and frontends, and schedules the end
 //! of each.
 
-use tercet_check::Outcome;
+use tercet_check::OperationOutcome;
 
 use crate::agenda::{MILLISECOND, Time};
 use crate::history::Purpose;
@@ -125,7 +125,10 @@ impl World {
             let issued = &self.record.issued[operation];
             let read = issued.command == Command::Get;
             let purpose = issued.purpose;
-            self.record.end(operation, if read { Outcome::NotApplied } else { Outcome::Uncertain });
+            self.record.end(
+                operation,
+                if read { OperationOutcome::NotApplied } else { OperationOutcome::Uncertain },
+            );
             if let Purpose::Client(client) = purpose {
                 self.let_think(client);
             }

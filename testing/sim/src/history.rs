@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use tercet_check::{Operation, Outcome};
+use tercet_check::{Operation, OperationOutcome};
 use tercet_common::{Ballot, PartitionId, Promise, VectorClock};
 use tercet_core::WorkerIx;
 
@@ -37,7 +37,7 @@ pub(crate) struct Issued {
     pub command: Command,
     pub called: Time,
     /// How the operation ended, or `None` while it is under way.
-    pub outcome: Option<Outcome<Answer>>,
+    pub outcome: Option<OperationOutcome<Answer>>,
 }
 
 impl Issued {
@@ -73,7 +73,7 @@ impl Record {
     }
 
     /// Records the outcome of an operation. Returns false if the operation had already ended.
-    pub(crate) fn end(&mut self, operation: usize, outcome: Outcome<Answer>) -> bool {
+    pub(crate) fn end(&mut self, operation: usize, outcome: OperationOutcome<Answer>) -> bool {
         let before = self.issued[operation].outcome.replace(outcome);
         self.unanswered -= usize::from(before.is_none());
         before.is_none()
@@ -81,7 +81,7 @@ impl Record {
 
     /// Counts the operations selected by `concerns` whose outcome is uncertain, so that they may yet take effect.
     pub(crate) fn uncertain(&self, concerns: impl Fn(&Issued) -> bool) -> usize {
-        let open = |o: &&Issued| matches!(o.outcome, Some(Outcome::Uncertain)) && concerns(o);
+        let open = |o: &&Issued| matches!(o.outcome, Some(OperationOutcome::Uncertain)) && concerns(o);
         self.issued.iter().filter(open).count()
     }
 
@@ -109,7 +109,7 @@ impl Record {
         let operation = |o: &Issued| Operation {
             command: o.command,
             called: o.called,
-            outcome: o.outcome.clone().unwrap_or(Outcome::Uncertain),
+            outcome: o.outcome.clone().unwrap_or(OperationOutcome::Uncertain),
         };
         self.issued.iter().filter(concerns).map(operation).collect()
     }

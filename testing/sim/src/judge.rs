@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
-use tercet_check::{Operation, Outcome, Verdict, check};
+use tercet_check::{Operation, OperationOutcome, Verdict, check};
 use tercet_common::{Content, Promise, Row};
 use tercet_core::WorkerIx;
 use tercet_worker::store::memory::Peeked;
@@ -101,12 +101,12 @@ impl World {
         let (mut uncertain, mut last) = (0, 0);
         for operation in history {
             match (&operation.command, &operation.outcome) {
-                (Command::Incr, Outcome::Answered { answer: Answer::Saw(saw), .. }) => {
+                (Command::Incr, OperationOutcome::Answered { answer: Answer::Saw(saw), .. }) => {
                     *made.entry(saw.unwrap_or(0) + 1).or_default() += 1;
                 }
-                (Command::Incr, Outcome::Uncertain) => uncertain += 1,
+                (Command::Incr, OperationOutcome::Uncertain) => uncertain += 1,
                 // The last operation is a read, made after the cluster went quiet.
-                (_, Outcome::Answered { answer: Answer::Saw(saw), .. }) => last = saw.unwrap_or(0),
+                (_, OperationOutcome::Answered { answer: Answer::Saw(saw), .. }) => last = saw.unwrap_or(0),
                 _ => {}
             }
         }

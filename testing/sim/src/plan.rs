@@ -246,7 +246,7 @@ impl Plan {
     }
 
     /// Turns the plan into one in which several frontends keep proposing rival ring changes, and little else happens.
-    fn quarrel(&mut self, random: &mut Random) {
+    fn rival_ring_changes(&mut self, random: &mut Random) {
         self.faults = vec![Fault::RingChange; 4];
         let beside = [Fault::FrontendCrash, Fault::WorkerCrash, Fault::OneWayCut, Fault::Pause];
         self.faults.extend(beside.into_iter().filter(|_| random.percent(30)));
@@ -493,7 +493,7 @@ impl Plan {
         }
         match random.below(100) {
             0..15 => plan.heal(random),
-            15..25 => plan.quarrel(random),
+            15..25 => plan.rival_ring_changes(random),
             _ => {}
         }
         plan

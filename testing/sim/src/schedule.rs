@@ -62,8 +62,8 @@ pub fn run_traced(seed: u64, trace: Trace) -> (Report, Trace) {
     let count = |wanted: fn(&crate::history::Issued) -> bool| {
         world.record.issued.iter().filter(|issued| wanted(issued)).count() as u64
     };
-    let answered = count(|i| matches!(i.outcome, Some(tercet_check::Outcome::Answered { .. })));
-    let uncertain = count(|i| matches!(i.outcome, Some(tercet_check::Outcome::Uncertain)));
+    let answered = count(|i| matches!(i.outcome, Some(tercet_check::OperationOutcome::Answered { .. })));
+    let uncertain = count(|i| matches!(i.outcome, Some(tercet_check::OperationOutcome::Uncertain)));
     let report = Report {
         seed,
         violation: world.violation.take(),
@@ -71,7 +71,7 @@ pub fn run_traced(seed: u64, trace: Trace) -> (Report, Trace) {
         answered,
         uncertain,
         reached: world.aiming.reached,
-        passed: world.sharding.chronicle.passed,
+        passed: world.sharding.milestone_log.passed,
     };
     (report, world.trace)
 }

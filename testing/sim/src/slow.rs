@@ -39,7 +39,7 @@ impl World {
         for (nth, worker) in self.workers.iter_mut().enumerate() {
             if worker.disk_paused_until < self.now && self.random.percent(percent) {
                 worker.disk_paused_until = until;
-                if !std::mem::replace(&mut worker.gives_signs, true) {
+                if !std::mem::replace(&mut worker.is_keepalive_scheduled, true) {
                     self.agenda.plan(self.now + MILLISECOND, Event::Keepalive(nth));
                 }
             }
@@ -50,8 +50,9 @@ impl World {
     /// its disk's pause.
     pub(crate) fn keepalive(&mut self, nth: usize) {
         let worker = &mut self.workers[nth];
-        worker.gives_signs = self.now < worker.disk_paused_until || worker.is_open() && !worker.is_idle();
-        if worker.gives_signs {
+        worker.is_keepalive_scheduled =
+            self.now < worker.disk_paused_until || worker.is_open() && !worker.is_idle();
+        if worker.is_keepalive_scheduled {
             let interval = self.plan.tuning.replica_timeout.as_micros() as Time / 5;
             self.agenda.plan(self.now + interval, Event::Keepalive(nth));
         }

@@ -4,7 +4,7 @@
 //! That covers transfers, reads of all keys, reading one key to write another, and moving an
 //! element from key to key.
 
-use tercet_check::{Model, Operation, Outcome, Span, Verdict, check};
+use tercet_check::{Model, Operation, OperationOutcome, Span, Verdict, check};
 use tercet_coordinator::{Change, CommitError, Need, WriteOp, Written};
 use tercet_core::op::Versions;
 use tercet_core::transactions::{Event, KeyChange, Lock, Order};
@@ -185,7 +185,7 @@ impl World {
         let transactions = self.record.issued.chunk_by(|_, next| next.purpose == Purpose::Part);
         let mut history = Vec::new();
         for operation in transactions.filter(|parts| parts[0].counts()).map(|parts| self.as_one(parts)) {
-            if operation.command[0].1 == Command::Flush && operation.outcome == Outcome::Uncertain {
+            if operation.command[0].1 == Command::Flush && operation.outcome == OperationOutcome::Uncertain {
                 // A flush that only a minority holds takes effect key by key.
                 history.extend(
                     operation.command.iter().map(|part| Operation::uncertain(vec![*part], operation.called)),
@@ -211,17 +211,18 @@ impl World {
     }
 
     fn as_one(&self, parts: &[Issued]) -> Operation<Commands, Vec<Answer>> {
-        let mut outcome = Outcome::<Vec<Answer>>::NotApplied;
+        let mut outcome = OperationOutcome::<Vec<Answer>>::NotApplied;
         for part in parts {
             match (&mut outcome, &part.outcome) {
-                (Outcome::Answered { answer: all, .. }, Some(Outcome::Answered { answer, .. })) => {
-                    all.push(*answer)
+                (
+                    OperationOutcome::Answered { answer: all, .. },
+                    Some(OperationOutcome::Answered { answer, .. }),
+                ) => all.push(*answer),
+                (_, Some(OperationOutcome::Answered { answer, at })) => {
+                    outcome = OperationOutcome::Answered { answer: vec![*answer], at: *at };
                 }
-                (_, Some(Outcome::Answered { answer, at })) => {
-                    outcome = Outcome::Answered { answer: vec![*answer], at: *at };
-                }
-                (_, Some(Outcome::NotApplied)) => {}
-                (_, Some(Outcome::Uncertain) | None) => outcome = Outcome::Uncertain,
+                (_, Some(OperationOutcome::NotApplied)) => {}
+                (_, Some(OperationOutcome::Uncertain) | None) => outcome = OperationOutcome::Uncertain,
             }
         }
         let command = match parts[0] {

@@ -164,7 +164,7 @@ pub(crate) struct Worker {
     pub paused_until: Time,
     pub disk_paused_until: Time,
     /// Whether the worker's next keepalive is on the agenda.
-    pub gives_signs: bool,
+    pub is_keepalive_scheduled: bool,
     pub database_down_until: Time,
     pub disk_full: bool,
     /// The steps that the worker wants put on the agenda, each with its delay.
@@ -190,7 +190,7 @@ impl Worker {
             knows_leases: true,
             paused_until: 0,
             disk_paused_until: 0,
-            gives_signs: false,
+            is_keepalive_scheduled: false,
             database_down_until: 0,
             disk_full: false,
             planned: Vec::new(),

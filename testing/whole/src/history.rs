@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tercet_check::{Operation, Outcome, Verdict, check};
+use tercet_check::{Operation, OperationOutcome, Verdict, check};
 
 use crate::model::{Command, Group, InCallOrder, KeyCommand, Numbers, VALUE_SPACING};
 use crate::os::clock;
@@ -74,7 +74,8 @@ impl Histories {
     }
 
     pub(crate) fn answer(&self, entry: Entry, answer: Vec<Numbers>) {
-        self.groups.lock()[entry.group][entry.index].outcome = Outcome::Answered { answer, at: self.time() };
+        self.groups.lock()[entry.group][entry.index].outcome =
+            OperationOutcome::Answered { answer, at: self.time() };
     }
 
     /// Records the answer to an operation, and that it came on connection `id`. The operation must then have taken
@@ -87,7 +88,7 @@ impl Histories {
     }
 
     pub(crate) fn refuse(&self, entry: Entry) {
-        self.groups.lock()[entry.group][entry.index].outcome = Outcome::NotApplied;
+        self.groups.lock()[entry.group][entry.index].outcome = OperationOutcome::NotApplied;
     }
 
     /// Replaces the command of a recorded operation, when the replies have shown more precisely what it covered.
@@ -114,7 +115,7 @@ impl Histories {
             samples.push(Operation {
                 command: Command::Steps { database, steps, connection: Some(FOLLOWER_CONNECTION) },
                 called: since.as_nanos() as u64,
-                outcome: Outcome::Answered { answer: keys.into(), at: self.time() },
+                outcome: OperationOutcome::Answered { answer: keys.into(), at: self.time() },
             });
         }
     }
@@ -125,7 +126,7 @@ impl Histories {
     pub(crate) fn room(&self, group: usize) -> usize {
         let history = &self.groups.lock()[group];
         let latest = history.iter().rev().take_while(|operation| operation.answer().is_none());
-        let open = latest.filter(|operation| matches!(operation.outcome, Outcome::Uncertain));
+        let open = latest.filter(|operation| matches!(operation.outcome, OperationOutcome::Uncertain));
         if (FIRST_QUEUE..DOCUMENTS.start).contains(&group) {
             OPEN_MAX.saturating_sub(open.count())
         } else {
@@ -182,7 +183,7 @@ fn is_explained_near_answers(history: &History) -> bool {
     SHORT_SPANS.iter().any(|span| {
         let mut history = history.clone();
         for operation in &mut history {
-            if let Outcome::Answered { at, .. } = operation.outcome {
+            if let OperationOutcome::Answered { at, .. } = operation.outcome {
                 operation.called = operation.called.max(at.saturating_sub(span.as_nanos() as u64));
             }
         }
@@ -220,7 +221,7 @@ fn describe_dead_end(tag: &str, history: &History, order: &[usize], next: &[usiz
 fn narrow(history: &mut History) {
     let mut seen_at = BTreeMap::new();
     for operation in history.iter() {
-        let Outcome::Answered { answer, at } = &operation.outcome else { continue };
+        let OperationOutcome::Answered { answer, at } = &operation.outcome else { continue };
         for number in answer.iter().flatten() {
             let first = seen_at.entry(number / VALUE_SPACING).or_insert(*at);
             *first = *at.min(first);
@@ -236,8 +237,8 @@ fn narrow(history: &mut History) {
             };
             match seen_at.get(&(*value / VALUE_SPACING)) {
                 None => *value = i64::MIN,
-                Some(&at) if matches!(outcome, Outcome::Uncertain) && at > *called => {
-                    *outcome = Outcome::Answered { answer: Vec::new(), at }
+                Some(&at) if matches!(outcome, OperationOutcome::Uncertain) && at > *called => {
+                    *outcome = OperationOutcome::Answered { answer: Vec::new(), at }
                 }
                 Some(_) => {}
             }
@@ -249,7 +250,9 @@ fn describe(operation: &Operation<Command, Vec<Numbers>>) -> String {
     let seconds = |nanos: u64| nanos as f64 / 1e9;
     let call = format!("{:?} at {:.4}", operation.command, seconds(operation.called));
     match &operation.outcome {
-        Outcome::Answered { answer, at } => format!("{call}, answered {answer:?} at {:.4}", seconds(*at)),
+        OperationOutcome::Answered { answer, at } => {
+            format!("{call}, answered {answer:?} at {:.4}", seconds(*at))
+        }
         outcome => format!("{call}, {outcome:?}"),
     }
 }

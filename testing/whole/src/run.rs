@@ -171,7 +171,7 @@ impl Run {
                 return false;
             }
             rounds.changed().await.expect("the run has the sender");
-            self.dawdle(self.scenario.length).await;
+            self.sleep_until_event(self.scenario.length).await;
         }
         true
     }
@@ -198,7 +198,7 @@ impl Run {
     }
 
     /// Announces that a rare event begins, such as a fault or a flush. That wakes some of the tasks that wait in
-    /// [`Self::dawdle`], so that their next actions overlap with the event.
+    /// [`Self::sleep_until_event`], so that their next actions overlap with the event.
     pub(crate) fn announce(&self) {
         self.events.notify_waiters();
     }
@@ -206,7 +206,7 @@ impl Run {
     /// Sleeps for a random time of up to `longest`. Half of the calls instead end shortly after the next
     /// [announcement](Self::announce) of a rare event, if one comes in that time, because rare events would otherwise
     /// seldom overlap.
-    pub(crate) async fn dawdle(&self, longest: Duration) {
+    pub(crate) async fn sleep_until_event(&self, longest: Duration) {
         let time = longest.mul_f64(within(0.0..1.0));
         if chance(0.5) {
             sleep(time).await;

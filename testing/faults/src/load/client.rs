@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use rand::rngs::StdRng;
-use tercet_check::{Answer, Command, Counter, Operation, Outcome};
+use tercet_check::{Answer, Command, Counter, Operation, OperationOutcome};
 use tokio::sync::RwLock;
 use tokio::time::Instant;
 
@@ -93,11 +93,11 @@ impl Shared {
 }
 
 /// Converts a command's result into an outcome for the key's history.
-pub(super) fn outcome(ended: Ended, at: u64) -> Outcome<Answer> {
+pub(super) fn outcome(ended: Ended, at: u64) -> OperationOutcome<Answer> {
     match ended {
-        Ended::Answered(answer) => Outcome::Answered { answer, at },
-        Ended::Refused(_) => Outcome::NotApplied,
-        Ended::Uncertain | Ended::Lost | Ended::Absurd(_) => Outcome::Uncertain,
+        Ended::Answered(answer) => OperationOutcome::Answered { answer, at },
+        Ended::Refused(_) => OperationOutcome::NotApplied,
+        Ended::Uncertain | Ended::Lost | Ended::Absurd(_) => OperationOutcome::Uncertain,
     }
 }
 

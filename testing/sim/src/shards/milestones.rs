@@ -12,19 +12,23 @@ use crate::world::World;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, clap::ValueEnum)]
 pub enum Milestone {
-    /// From one shard to several, between two numbers above one, and back to one.
+    /// The cluster goes from one shard to several.
     Split,
+    /// A cluster that has several shards is divided anew into several.
     Resplit,
+    /// The cluster goes from several shards back to one.
     Merge,
     /// A merge after a resplit.
     FullCircle,
     /// A new shard finds the log that a shard of another size has closed.
     LogReused,
-    /// Database 0 is stored under another number.
+    /// A split happens while database 0 is stored under another number.
     SplitRenumbered,
-    /// A shard moves after its tenure was released, had not ended, or had closed in vain.
+    /// A shard moves after its tenure was released.
     PlannedMove,
+    /// A shard moves although its tenure has not ended in an orderly way.
     Failover,
+    /// A shard gets a new tenure after its log was closed for a resharding that did not happen.
     Reopened,
     LeaderChanged,
     SeveralAtOneFrontend,
@@ -41,17 +45,20 @@ pub enum Milestone {
     PauseAmidResharding,
     /// A report arrives whose sender has a newer configuration.
     StaleReport,
-    /// A client's command goes to one of several shards, to a deposed tenure, or to a log that is closing.
+    /// A client's command goes to one of several shards.
     CommandAtShard,
+    /// A client's command goes to a deposed tenure.
     CommandAtDeposed,
+    /// A client's command goes to a log that is closing or closed.
     CommandAfterClose,
     ShardFlushed,
     /// Replicas have changed while there are several shards.
     RingChanged,
     MoveAmidRingChange,
     ReshardingAmidRingChange,
-    /// A worker whose data is lost is still a member.
+    /// A shard moves while a worker whose data is lost is still a member.
     MoveWithLostDisk,
+    /// The cluster is resharded while a worker whose data is lost is still a member.
     ReshardingWithLostDisk,
 }
 
@@ -59,7 +66,7 @@ pub enum Milestone {
 pub type Passed = BTreeMap<Milestone, u64>;
 
 #[derive(Default)]
-pub(crate) struct Chronicle {
+pub(crate) struct MilestoneLog {
     pub passed: Passed,
     /// The shard and final stage of each tenure that has ended in an orderly way, and not by a crash or by being
     /// deposed.
@@ -77,7 +84,7 @@ impl World {
             return;
         }
         self.trace.say(self.now, || format!("{milestone:?}"));
-        *self.sharding.chronicle.passed.entry(milestone).or_default() += 1;
+        *self.sharding.milestone_log.passed.entry(milestone).or_default() += 1;
         let delicate =
             [Split, Resplit, Merge, PlannedMove, Failover, Reopened, Leaving, ClosingFullLog, Closed];
         if delicate.contains(&milestone) && self.random.percent(self.plan.strikes_at_milestones) {
@@ -113,7 +120,7 @@ impl World {
 
     fn note_moves(&mut self, old: &RingConfig, new: &RingConfig) {
         for shard in old.shards.iter().filter(|shard| !new.shards.contains(shard)) {
-            let milestone = match self.sharding.chronicle.ended.iter().find(|(ended, _)| ended == shard) {
+            let milestone = match self.sharding.milestone_log.ended.iter().find(|(ended, _)| ended == shard) {
                 Some((_, Stage::Closed)) => Milestone::Reopened,
                 Some(_) => Milestone::PlannedMove,
                 None => Milestone::Failover,
@@ -124,7 +131,7 @@ impl World {
     }
 
     fn note_resharding(&mut self, old: &RingConfig, new: &RingConfig) {
-        let Chronicle { passed, ended, unclosed } = &mut self.sharding.chronicle;
+        let MilestoneLog { passed, ended, unclosed } = &mut self.sharding.milestone_log;
         let is_open = |shard: &Shard| !ended.contains(&(shard.clone(), Stage::Closed));
         *unclosed = unclosed.take().or(old.shards.iter().find(|shard| is_open(shard)).cloned());
         let reuses = |new: &Shard| {
@@ -145,7 +152,7 @@ impl World {
     /// Reports a violation if the number of shards changed before some shard had closed its log. Call it after the
     /// other checks, so that harm to clients is reported first.
     pub(crate) fn check_reshardings(&mut self) {
-        if let Some(shard) = self.sharding.chronicle.unclosed.take() {
+        if let Some(shard) = self.sharding.milestone_log.unclosed.take() {
             self.violate(format!("the number of shards changed before {shard:?} had closed"));
         }
     }
@@ -155,7 +162,7 @@ impl World {
         let Phase::Ended(stage) = next else { return };
         let held = self.held(nth);
         let (shard, was_closing) = (held.shard.clone(), matches!(held.phase, Phase::Closing(_)));
-        self.sharding.chronicle.ended.push((shard, stage));
+        self.sharding.milestone_log.ended.push((shard, stage));
         self.pass_if(
             was_closing,
             if stage == Stage::Closed { Milestone::Closed } else { Milestone::ClosingGivenUp },

@@ -14,7 +14,7 @@ pub(crate) mod reports;
 
 use tercet_common::{Incarnation, PartitionId, Partitions, RingConfig};
 
-use self::milestones::Chronicle;
+use self::milestones::MilestoneLog;
 use crate::ring_manager::RingManager;
 use crate::world::World;
 
@@ -22,7 +22,7 @@ use crate::world::World;
 pub(crate) struct Sharding {
     /// A number of shards that the operator keeps asking for, until a leader takes the order.
     pub order: Option<usize>,
-    pub chronicle: Chronicle,
+    pub milestone_log: MilestoneLog,
     /// The last incarnation number that was handed out to a host or a tenure. The numbers count up, so the higher of
     /// two is the present one. That stands in for the fresh poll by which a real frontend finds out.
     last_incarnation: u64,

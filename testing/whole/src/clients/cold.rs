@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tercet_common::Key;
 
-use super::connection::{call_owner, with_patience};
+use super::connection::{call_owner, spawn_with_timeout};
 use crate::run::Run;
 
 pub(crate) const KEYS: u64 = 96;
@@ -18,8 +18,9 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Tries once to write each cold key. Faults may keep some of them from being written.
 pub(crate) async fn write(run: &Arc<Run>) {
     let value = "c".repeat(VALUE_BYTES as usize);
-    let set =
-        |key| with_patience(WRITE_TIMEOUT, call_owner(run.clone(), format!("SET {PREFIX}{key} {value}")));
+    let set = |key| {
+        spawn_with_timeout(WRITE_TIMEOUT, call_owner(run.clone(), format!("SET {PREFIX}{key} {value}")))
+    };
     join_all((0..KEYS).map(set)).await;
 }
 

@@ -202,7 +202,7 @@ impl std::fmt::Display for Connection {
 
 /// Runs `work` as a task of its own, and returns its result, or `None` if it takes longer than `patience`. The task
 /// then keeps running: the client goes on with another connection, but the old one still has to get its replies.
-pub(super) async fn with_patience<T: Send + 'static>(
+pub(super) async fn spawn_with_timeout<T: Send + 'static>(
     patience: Duration,
     work: impl Future<Output = T> + Send + 'static,
 ) -> Option<T> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use super::connection::{Reply, call_owner, with_patience};
+use super::connection::{Reply, call_owner, spawn_with_timeout};
 use crate::faults::Fault;
 use crate::os::clock;
 use crate::os::random::{millis, pick, within};
@@ -39,8 +39,8 @@ pub(super) async fn work(run: Arc<Run>) {
             return;
         }
         let burst = (0..within(3..=6)).map(|_| send(run.clone()));
-        with_patience(millis(200.0, 2_000.0), join_all(burst)).await;
-        run.dawdle(Duration::from_secs(1)).await;
+        spawn_with_timeout(millis(200.0, 2_000.0), join_all(burst)).await;
+        run.sleep_until_event(Duration::from_secs(1)).await;
     }
 }
 

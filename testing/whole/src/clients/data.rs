@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::connection::{Connection, Reply, with_patience};
+use super::connection::{Connection, Reply, spawn_with_timeout};
 use super::indexes;
 use crate::history::{DOCUMENTS, Entry, FIRST_QUEUE, TAGS};
 use crate::model::{Command, KeyCommand, VALUE_SPACING};
@@ -257,7 +257,7 @@ pub(super) async fn work(run: Arc<Run>, groups: Range<usize>, role: Role) {
         // Long faults would otherwise pile up more uncertain writes than the search can handle.
         let overtime = (clock::now() - began).saturating_sub(run.scenario.length);
         match role == Role::Producer || chance(0.3) {
-            true => run.dawdle(Duration::from_millis(300)).await,
+            true => run.sleep_until_event(Duration::from_millis(300)).await,
             false => sleep(millis(2.0, pause_millis_max)).await,
         }
         run.calm.run_until_cancelled(sleep(overtime / 4)).await;
@@ -288,7 +288,7 @@ pub(super) async fn work(run: Arc<Run>, groups: Range<usize>, role: Role) {
                 requests.iter().zip(&replies).filter_map(|(it, reply)| Some((it.group, reply.moved_to()?)));
             Some((session, moves.collect::<Vec<_>>()))
         };
-        match with_patience(patience, exchange).await.flatten() {
+        match spawn_with_timeout(patience, exchange).await.flatten() {
             Some((session, moves)) if !session.connection.is_closed() => {
                 moves.into_iter().for_each(|(group, frontend)| routes[group] = frontend);
                 sessions.insert(place, session);

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use tercet_common::key::hash_slot;
 use tokio::time::timeout;
 
-use super::connection::{Connection, Reply, call_once, with_patience};
+use super::connection::{Connection, Reply, call_once, spawn_with_timeout};
 use crate::history::{Entry, TAGS};
 use crate::model::Command;
 use crate::os::clock;
@@ -24,7 +24,7 @@ const SLOTS_TRUSTED: Duration = Duration::from_millis(300);
 pub(super) async fn keep_flushing(run: Arc<Run>) {
     while !run.calm.is_cancelled() {
         if run.scenario.clients.fill {
-            with_patience(Duration::from_secs(1), fill(run.clone())).await;
+            spawn_with_timeout(Duration::from_secs(1), fill(run.clone())).await;
         }
         let (run, frontend) = (run.clone(), within(0..run.scenario.frontends));
         let flush = async move {
@@ -39,7 +39,7 @@ pub(super) async fn keep_flushing(run: Arc<Run>) {
             };
             tokio::select! {
                 () = refresh => {}
-                () = run.dawdle(Duration::from_secs(2)) => {}
+                () = run.sleep_until_event(Duration::from_secs(2)) => {}
             }
             let known = known.filter(|(_, asked)| clock::now() < *asked + SLOTS_TRUSTED);
             let known = known.map(|(slots, asked)| without_moved(&run, frontend, slots, asked));
@@ -47,7 +47,7 @@ pub(super) async fn keep_flushing(run: Arc<Run>) {
             let command = pick(&["FLUSHALL", "FLUSHALL", "FLUSHDB"]);
             Some(flush(&run, &mut connection, command, known).await)
         };
-        if with_patience(millis(2_500.0, 10_000.0), flush).await.flatten().is_none() {
+        if spawn_with_timeout(millis(2_500.0, 10_000.0), flush).await.flatten().is_none() {
             tokio::time::sleep(millis(50.0, 1_000.0)).await;
         }
     }
@@ -155,7 +155,7 @@ pub(crate) fn is_further_filler(name: &str) -> bool {
 
 pub(super) async fn keep_swapping(run: Arc<Run>) {
     loop {
-        run.dawdle(Duration::from_secs(2)).await;
+        run.sleep_until_event(Duration::from_secs(2)).await;
         if run.calm.is_cancelled() {
             return;
         }
@@ -168,6 +168,6 @@ pub(super) async fn keep_swapping(run: Arc<Run>) {
             settle(&run, &connection, &entries, &reply);
             Some(())
         };
-        with_patience(millis(1_000.0, 10_000.0), swap).await;
+        spawn_with_timeout(millis(1_000.0, 10_000.0), swap).await;
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::connection::{Connection, Reply, call_once, with_patience};
+use super::connection::{Connection, Reply, call_once, spawn_with_timeout};
 use crate::history::TAGS;
 use crate::os::clock;
 use crate::os::random::{millis, pick, within};
@@ -42,7 +42,7 @@ async fn administer(run: Arc<Run>, versions: Arc<Mutex<Versions>>) {
             within(0..run.scenario.frontends),
             format!("FUNCTION\tLOAD\tREPLACE\t{code}"),
         );
-        match with_patience(millis(1_000.0, 5_000.0), load).await {
+        match spawn_with_timeout(millis(1_000.0, 5_000.0), load).await {
             Some(Reply::Refused(_)) => drop(versions.lock().uncertain.remove(&version)),
             Some(reply) if reply.is("lib") => {
                 let mut versions = versions.lock();
@@ -51,7 +51,7 @@ async fn administer(run: Arc<Run>, versions: Arc<Mutex<Versions>>) {
             }
             _ => {}
         }
-        run.dawdle(Duration::from_secs(2)).await;
+        run.sleep_until_event(Duration::from_secs(2)).await;
     }
 }
 
@@ -61,8 +61,8 @@ async fn keep_calling(run: Arc<Run>, versions: Arc<Mutex<Versions>>, frontend: u
     let mut is_last = false;
     while !is_last {
         is_last = run.calm.is_cancelled();
-        run.dawdle(Duration::from_millis(800)).await;
-        with_patience(millis(200.0, 3_000.0), call(run.clone(), versions.clone(), frontend)).await;
+        run.sleep_until_event(Duration::from_millis(800)).await;
+        spawn_with_timeout(millis(200.0, 3_000.0), call(run.clone(), versions.clone(), frontend)).await;
     }
 }
 

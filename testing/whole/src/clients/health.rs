@@ -7,7 +7,7 @@ use std::time::Duration;
 use tercet_harness::status::{Condition, Status};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::connection::{Reply, call_once, with_patience};
+use super::connection::{Reply, call_once, spawn_with_timeout};
 use super::{http, recovery};
 use crate::faults::{self, Fault, foreign};
 use crate::run::{Run, Violation};
@@ -51,7 +51,7 @@ async fn write(run: Arc<Run>, mut frontend: usize) -> Option<bool> {
 pub(super) async fn watch(run: Arc<Run>, frontend: usize) {
     let (mut served_at, mut silent_since) = (Instant::now(), None);
     while run.calm.run_until_cancelled(sleep(INTERVAL)).await.is_some() {
-        if with_patience(PROBE_TIMEOUT, write(run.clone(), frontend))
+        if spawn_with_timeout(PROBE_TIMEOUT, write(run.clone(), frontend))
             .await
             .is_some_and(|it| it != Some(false))
         {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::connection::{Reply, call_owner, with_patience};
+use super::connection::{Reply, call_owner, spawn_with_timeout};
 use crate::history::{DOCUMENTS, TAGS};
 use crate::os::random::{chance, millis};
 use crate::run::Run;
@@ -12,19 +12,19 @@ pub(super) async fn administer(run: Arc<Run>) {
     while !run.calm.is_cancelled() {
         for group in DOCUMENTS {
             if chance(0.1) {
-                with_patience(
+                spawn_with_timeout(
                     millis(100.0, 1_000.0),
                     call_owner(run.clone(), format!("FT.DROPINDEX {}", TAGS[group])),
                 )
                 .await;
             }
-            with_patience(millis(100.0, 1_000.0), create(run.clone(), group)).await;
+            spawn_with_timeout(millis(100.0, 1_000.0), create(run.clone(), group)).await;
             if chance(0.1) {
                 let alter = format!("FT.ALTER {} SCHEMA ADD added TAG", TAGS[group]);
-                with_patience(millis(100.0, 1_000.0), call_owner(run.clone(), alter)).await;
+                spawn_with_timeout(millis(100.0, 1_000.0), call_owner(run.clone(), alter)).await;
             }
         }
-        run.dawdle(Duration::from_secs(1)).await;
+        run.sleep_until_event(Duration::from_secs(1)).await;
     }
 }
 

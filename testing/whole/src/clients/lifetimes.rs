@@ -13,7 +13,7 @@ use tercet_common::quorum::majority;
 use tercet_common::{Database, Key, REPLICAS, UnixMillis};
 use tokio::time::{Instant, sleep};
 
-use super::connection::{Reply, call_owner, with_patience};
+use super::connection::{Reply, call_owner, spawn_with_timeout};
 use super::recovery::{RECOVERY_TIME, retry};
 use crate::disk::Disk;
 use crate::os::clock;
@@ -171,8 +171,8 @@ pub(super) async fn work(run: Arc<Run>) {
             let item = pick(&shared.lifetimes.items.lock());
             item.exists(&shared).await
         };
-        with_patience(millis(500.0, 5_000.0), write_and_read).await;
-        run.dawdle(Duration::from_millis(400)).await;
+        spawn_with_timeout(millis(500.0, 5_000.0), write_and_read).await;
+        run.sleep_until_event(Duration::from_millis(400)).await;
         // Long faults would otherwise leave hundreds of items to check.
         sleep((clock::now() - began).saturating_sub(run.scenario.length) / 4).await;
     }

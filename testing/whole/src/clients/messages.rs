@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use super::connection::{Connection, Reply, call_once, with_patience};
+use super::connection::{Connection, Reply, call_once, spawn_with_timeout};
 use crate::os::random::{millis, within};
 use crate::run::{Run, Violation};
 use crate::scenario::frontend_name;
@@ -44,10 +44,10 @@ pub(super) fn start(run: &Arc<Run>) -> Arc<Subscribers> {
 
 async fn keep_publishing(run: Arc<Run>, subscribers: Arc<Subscribers>) {
     while !run.calm.is_cancelled() {
-        run.dawdle(Duration::from_millis(500)).await;
+        run.sleep_until_event(Duration::from_millis(500)).await;
         let (run, subscribers) = (run.clone(), subscribers.clone());
         let publish = async move { subscribers.publish(&run, within(0..run.scenario.frontends)).await };
-        with_patience(millis(500.0, 5_000.0), publish).await;
+        spawn_with_timeout(millis(500.0, 5_000.0), publish).await;
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::connection::{Reply, call_owner, with_patience};
+use super::connection::{Reply, call_owner, spawn_with_timeout};
 use crate::faults::Fault;
 use crate::os::clock;
 use crate::os::random::{chance, millis, within};
@@ -26,8 +26,8 @@ pub(super) fn can_check(scenario: &Scenario) -> bool {
 
 pub(super) async fn work(run: Arc<Run>) {
     while !run.calm.is_cancelled() {
-        with_patience(millis(500.0, 5_000.0), renew_and_list(run.clone())).await;
-        run.dawdle(Duration::from_millis(200)).await;
+        spawn_with_timeout(millis(500.0, 5_000.0), renew_and_list(run.clone())).await;
+        run.sleep_until_event(Duration::from_millis(200)).await;
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use super::connection::{Connection, Reply, call_once, with_patience};
+use super::connection::{Connection, Reply, call_once, spawn_with_timeout};
 use crate::history::TAGS;
 use crate::os::clock;
 use crate::os::random::{millis, pick, within};
@@ -37,7 +37,7 @@ async fn administer(run: Arc<Run>, users: Users) {
     let order = async |command: String| {
         run.announce();
         let call = call_once(run.clone(), within(0..run.scenario.frontends), command);
-        with_patience(millis(1_000.0, 5_000.0), call).await
+        spawn_with_timeout(millis(1_000.0, 5_000.0), call).await
     };
     let set_last = |state| users.lock().last_mut().expect("a user").1 = state;
     while !run.calm.is_cancelled() {
@@ -51,7 +51,7 @@ async fn administer(run: Arc<Run>, users: Users) {
         }
         users.lock().push((user, User::Created));
         while !run.calm.is_cancelled() {
-            run.dawdle(Duration::from_secs(2)).await;
+            run.sleep_until_event(Duration::from_secs(2)).await;
             let was_certain = users.lock().last().is_some_and(|(_, state)| *state == User::Created);
             set_last(User::InDoubt);
             match order(format!("ACL DELUSER u{user}")).await {
@@ -65,7 +65,7 @@ async fn administer(run: Arc<Run>, users: Users) {
                 _ => {}
             }
         }
-        run.dawdle(Duration::from_secs(1)).await;
+        run.sleep_until_event(Duration::from_secs(1)).await;
     }
 }
 
@@ -75,10 +75,10 @@ async fn keep_trying(run: Arc<Run>, users: Users, frontend: usize) {
     let mut is_last = false;
     while !is_last {
         is_last = run.calm.is_cancelled();
-        run.dawdle(Duration::from_millis(600)).await;
+        run.sleep_until_event(Duration::from_millis(600)).await;
         let Some(index) = users.lock().len().checked_sub(within(1..=2)) else { continue };
         let attempt = log_in_and_read(run.clone(), users.clone(), frontend, index);
-        with_patience(millis(200.0, 3_000.0), attempt).await;
+        spawn_with_timeout(millis(200.0, 3_000.0), attempt).await;
     }
 }
 
@@ -100,7 +100,7 @@ async fn log_in_and_read(run: Arc<Run>, users: Users, frontend: usize, index: us
             connection.reject(&reply);
         }
         is_accepted.then_some(())?;
-        run.dawdle(Duration::from_secs(1)).await;
+        run.sleep_until_event(Duration::from_secs(1)).await;
     }
     Some(())
 }

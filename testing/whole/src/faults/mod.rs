@@ -37,9 +37,9 @@ pub(crate) enum Fault {
     PowerLoss,
     Sigterm,
     Pause,
-    /// From the other parts, and sometimes from clients too.
+    /// One machine is cut off from the other parts, and sometimes from clients too.
     CutOff,
-    /// Of some wires from or to one machine.
+    /// Some wires from or to one machine are cut in one direction.
     OneWayCut,
     StalledDisk,
     AllDisksStalled,
@@ -56,7 +56,7 @@ pub(crate) enum Fault {
     Removal,
     /// All frontends and workers stop at once, and start again.
     FullRestart,
-    /// To some rows, always of the same worker.
+    /// Some stored rows are damaged, always at the same worker.
     Damage,
     /// A worker of an earlier cluster is switched on.
     ForeignWorker,
@@ -68,7 +68,7 @@ pub(crate) enum Fault {
     Move,
     /// One worker goes back to a snapshot.
     RestoredDisk,
-    /// Of one machine's wall clock, which is put right later.
+    /// One machine's wall clock jumps, and is put right later.
     ClockStep,
 }
 
@@ -109,7 +109,7 @@ impl Fault {
     /// staged fault can start another round. A staged fault is injected only once.
     pub(crate) async fn repeat(self, run: Arc<Run>) {
         loop {
-            run.dawdle(run.scenario.length).await;
+            run.sleep_until_event(run.scenario.length).await;
             if !self.is_staged() && !run.await_round().await {
                 return;
             }

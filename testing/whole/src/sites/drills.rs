@@ -20,7 +20,7 @@ use crate::run::Violation;
 use crate::trace::note;
 
 /// The time within which the faults that accompany an operator's step begin.
-const STIR_TIME: Duration = Duration::from_millis(800);
+const FAULT_DELAY_MAX: Duration = Duration::from_millis(800);
 /// How many clients push to each of the [`BUSY_LISTS`].
 const PUSHERS: usize = 2;
 /// The most elements that one client pushes to one of the [`BUSY_LISTS`].
@@ -68,14 +68,14 @@ impl Drill {
         note!("the faults have ended");
         for importer in &importers {
             await_equality(&self.sites, importer).await?;
-            self.insist(|| self.ledger.check_complete(&importer.target)).await?;
+            self.retry_step(|| self.ledger.check_complete(&importer.target)).await?;
         }
         Ok(())
     }
 
     async fn absent_importer(&self, source: &Arc<Site>, site: &Arc<Site>) -> Result<Importer, Failure> {
         drop(self.follow(source, site).await?);
-        self.stir();
+        self.start_faults();
         sleep(millis(1_000.0, 12_000.0)).await;
         self.follow(source, site).await
     }
@@ -92,10 +92,10 @@ impl Drill {
         self.ledger.write_at(&[first, second]);
         if chance(0.4) {
             if chance(0.7) {
-                self.insist(|| first.demote(false)).await?;
-                self.insist(|| first.promote(true)).await?;
+                self.retry_step(|| first.demote(false)).await?;
+                self.retry_step(|| first.promote(true)).await?;
                 // The site believes in the demotion until it hears otherwise.
-                self.insist(|| self.ledger.write(first)).await?;
+                self.retry_step(|| self.ledger.write(first)).await?;
                 self.catch_up(&importer).await?;
             }
             self.expect_no_promotion(second, first).await?;
@@ -112,15 +112,15 @@ impl Drill {
         let importer = self.follow(first, second).await?;
         if chance(0.5) {
             self.switch(importer).await?;
-            self.insist(|| first.promote(true)).await?;
+            self.retry_step(|| first.promote(true)).await?;
         } else {
             drop(importer);
-            self.insist(|| second.promote(true)).await?;
+            self.retry_step(|| second.promote(true)).await?;
         }
         self.ledger.write_at(&[first, second]);
-        self.insist(|| self.ledger.write(first)).await?;
+        self.retry_step(|| self.ledger.write(first)).await?;
         // A `tercet demote` that loses its follower just after this command leaves the same state.
-        first.insist("FOLLOW DEMOTE PLANNED").await?;
+        first.retry_step("FOLLOW DEMOTE PLANNED").await?;
         self.expect_refusal(second, first).await?;
         self.overwrite(second, first).await
     }
@@ -137,15 +137,15 @@ impl Drill {
     ) -> Result<Vec<Importer>, Failure> {
         let importers = tokio::try_join!(self.follow(source, rivals[0]), self.follow(source, rivals[1]))?;
         self.ledger.write_at(&[source, rivals[0], rivals[1]]);
-        self.stir();
-        self.insist(|| source.demote(false)).await?;
+        self.start_faults();
+        self.retry_step(|| source.demote(false)).await?;
         tokio::try_join!(self.catch_up(&importers.0), self.catch_up(&importers.1))?;
         let promote_both = || async {
             let (one, other) = tokio::join!(promote_soon(rivals[0]), promote_soon(rivals[1]));
             one.map(|()| rivals).or(other.map(|()| [rivals[1], rivals[0]]))
         };
-        let [winner, loser] = self.insist(promote_both).await?;
-        if !self.insist(|| knows_of_its_defeat(loser, source)).await? {
+        let [winner, loser] = self.retry_step(promote_both).await?;
+        if !self.retry_step(|| knows_of_its_defeat(loser, source)).await? {
             return Err(Failure(Violation::Promotion, format!("{loser} was promoted beside {winner}")));
         }
         let old_importers = chance(0.5).then_some(importers);
@@ -163,9 +163,9 @@ impl Drill {
         let early = chance(0.25).then(take_snapshots);
         let importer = self.follow(source, site).await?;
         let snapshots = early.unwrap_or_else(take_snapshots);
-        self.stir();
+        self.start_faults();
         sleep(millis(10.0, 3_000.0)).await;
-        self.insist(|| self.ledger.write(source)).await?;
+        self.retry_step(|| self.ledger.write(source)).await?;
         self.catch_up(&importer).await?;
         let importer = chance(0.5).then_some(importer);
         self.ledger.release(source);
@@ -178,7 +178,7 @@ impl Drill {
         if chance(0.5) {
             return self.overwrite(source, site).await;
         }
-        self.insist(|| site.promote(true)).await?;
+        self.retry_step(|| site.promote(true)).await?;
         self.overwrite(site, source).await
     }
 
@@ -219,12 +219,12 @@ impl Drill {
     }
 
     /// Starts a random subset of the seed's faults for sites, in the background. Each begins within about
-    /// [`STIR_TIME`], often just after the next announced event.
-    fn stir(&self) {
+    /// [`FAULT_DELAY_MAX`], often just after the next announced event.
+    fn start_faults(&self) {
         for fault in self.sites.plan().faults.iter().copied().filter(|_| chance(0.4)) {
             let sites = self.sites.clone();
             tokio::spawn(async move {
-                sites.run.dawdle(STIR_TIME).await;
+                sites.run.sleep_until_event(FAULT_DELAY_MAX).await;
                 fault.happen(&sites).await;
             });
         }
@@ -232,7 +232,7 @@ impl Drill {
 
     /// Repeats an operator's step until it succeeds, as an operator does while faults are in the way. Returns the last
     /// error at the deadline.
-    async fn insist<T, F>(&self, attempt: impl FnMut() -> F) -> Result<T, String>
+    async fn retry_step<T, F>(&self, attempt: impl FnMut() -> F) -> Result<T, String>
     where
         F: Future<Output = Result<T, String>>,
     {
@@ -241,7 +241,7 @@ impl Drill {
 
     /// Starts an importer, and waits until the site has caught up.
     async fn follow(&self, source: &Arc<Site>, site: &Arc<Site>) -> Result<Importer, Failure> {
-        self.stir();
+        self.start_faults();
         let importer = Importer::start(&self.sites, source, site);
         self.catch_up(&importer).await?;
         Ok(importer)
@@ -254,7 +254,7 @@ impl Drill {
         let mut pushers = JoinSet::new();
         for list in BUSY_LISTS {
             let command = format!("RPUSH {list} {}", "x".repeat(FIRST_ELEMENT_BYTES));
-            source.insist(&command).await?;
+            source.retry_step(&command).await?;
             for _ in 0..PUSHERS {
                 pushers.spawn(keep_pushing(source.clone(), list));
             }
@@ -267,12 +267,12 @@ impl Drill {
     async fn catch_up(&self, importer: &Importer) -> Result<(), Failure> {
         let Importer { source, target, .. } = importer;
         let catch_up = async {
-            let goal = self.insist(|| self.ledger.read(source)).await?;
+            let goal = self.retry_step(|| self.ledger.read(source)).await?;
             let has_goal = || async {
                 let is_there = importer.has_followed() && self.ledger.read(target).await?.starts_with(&goal);
                 is_there.then_some(()).ok_or_else(|| format!("{target} does not catch up with {source}"))
             };
-            self.insist(has_goal).await.map_err(|why| importer.explain(why))
+            self.retry_step(has_goal).await.map_err(|why| importer.explain(why))
         };
         tokio::select! {
             caught_up = catch_up => Ok(caught_up?),
@@ -284,17 +284,17 @@ impl Drill {
     /// acknowledged entry of the ledger.
     async fn switch(&self, importer: Importer) -> Result<(), Failure> {
         self.ledger.write_at(&[&importer.source, &importer.target]);
-        self.stir();
+        self.start_faults();
         sleep(millis(1.0, 500.0)).await;
-        self.insist(|| importer.source.demote(false)).await.map_err(|why| importer.explain(why))?;
-        self.insist(|| importer.target.promote(false)).await.map_err(|why| importer.explain(why))?;
-        Ok(self.insist(|| self.ledger.check_complete(&importer.target)).await?)
+        self.retry_step(|| importer.source.demote(false)).await.map_err(|why| importer.explain(why))?;
+        self.retry_step(|| importer.target.promote(false)).await.map_err(|why| importer.explain(why))?;
+        Ok(self.retry_step(|| self.ledger.check_complete(&importer.target)).await?)
     }
 
     /// Waits until a site serves again after its disks were replaced, and tells the ledger that the entries which the
     /// site had acknowledged may be lost.
     async fn resume_after_loss(&self, site: &Site) -> Result<(), Failure> {
-        site.insist("EXISTS any").await?;
+        site.retry_step("EXISTS any").await?;
         self.ledger.write_off(site);
         self.ledger.hold(site);
         Ok(())
@@ -303,10 +303,10 @@ impl Drill {
     /// Starts an importer from `source` to `site`, and checks that it is refused and that the site keeps its ledger
     /// entries.
     async fn expect_refusal(&self, source: &Arc<Site>, site: &Arc<Site>) -> Result<(), Failure> {
-        self.stir();
+        self.start_faults();
         let importer = Importer::start(&self.sites, source, site);
         match timeout_at(deadline(&self.sites.run), importer.is_accepted()).await {
-            Ok(false) => Ok(self.insist(|| self.ledger.read(site)).await.map(drop)?),
+            Ok(false) => Ok(self.retry_step(|| self.ledger.read(site)).await.map(drop)?),
             Ok(true) => {
                 Err(Failure(Violation::GivenUp, format!("{site} follows {source}, which lacks its writes")))
             }
@@ -329,7 +329,7 @@ impl Drill {
         // If a stray importer began the copy between two attempts, the second attempt would call for another one.
         let no_strays = self.sites.strays.acquire_many(STRAY_IMPORTERS_MAX as u32).await;
         site.allow_copy();
-        self.insist(|| site.demote(true)).await?;
+        self.retry_step(|| site.demote(true)).await?;
         drop(no_strays);
         let importer = self.follow(source, site).await?;
         self.ledger.write_off(site);

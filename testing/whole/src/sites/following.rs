@@ -34,7 +34,7 @@ impl Following {
             let sites = sites.clone();
             faults.spawn(async move {
                 loop {
-                    sites.run.dawdle(sites.run.scenario.length).await;
+                    sites.run.sleep_until_event(sites.run.scenario.length).await;
                     if !sites.run.await_round().await {
                         return;
                     }
@@ -51,7 +51,7 @@ impl Following {
     async fn importer(&self) -> &Importer {
         let start = || async {
             // The first copy should also meet writes that are under way.
-            self.sites.run.dawdle(self.sites.run.scenario.length / 4).await;
+            self.sites.run.sleep_until_event(self.sites.run.scenario.length / 4).await;
             Importer::start(&self.sites, &self.sites.all[0], &self.sites.all[1])
         };
         self.importer.get_or_init(start).await

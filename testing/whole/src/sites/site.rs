@@ -69,12 +69,14 @@ impl Site {
             run.act(machine, Action::Install(Program::worker(scenario.worker_config(machine), disk)));
         }
         self.layout.parts().for_each(|part| run.act(part, Action::Start));
-        self.insist("EXISTS any").await
+        self.retry_step("EXISTS any").await
     }
 
     pub(super) async fn fill(&self) -> Result<(), String> {
-        self.insist(&filled_keys().fold("MSET".to_owned(), |command, key| format!("{command} {key} {self}")))
-            .await
+        self.retry_step(
+            &filled_keys().fold("MSET".to_owned(), |command, key| format!("{command} {key} {self}")),
+        )
+        .await
     }
 
     /// Switches all machines of the site off, calls `replace` with each worker's index and disk, and starts the
@@ -113,7 +115,7 @@ impl Site {
     }
 
     /// Repeats a command at this site until it succeeds. Returns the last error at the deadline.
-    pub(super) async fn insist(&self, command: &str) -> Result<(), String> {
+    pub(super) async fn retry_step(&self, command: &str) -> Result<(), String> {
         retry(deadline(&self.run), || async { self.call(command).await.map(drop) }).await
     }
 

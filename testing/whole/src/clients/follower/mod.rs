@@ -74,7 +74,7 @@ fn misplaced(what: impl std::fmt::Display) -> End {
 pub(super) async fn work(run: Arc<Run>) {
     let (mut position, began) = (None, clock::now());
     // A first snapshot should also meet keys, and writes that are under way.
-    run.dawdle(run.scenario.length / 4).await;
+    run.sleep_until_event(run.scenario.length / 4).await;
     loop {
         let frontend = within(0..run.scenario.frontends);
         let following = follow(&run, frontend, &mut position);
