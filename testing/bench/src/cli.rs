@@ -19,6 +19,15 @@ enum Setup {
     Production,
 }
 
+/// A size of the data in the row `many`, before `--scale` is applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Size {
+    /// One million keys
+    Small,
+    /// Ten million keys
+    Large,
+}
+
 #[derive(Debug, Parser)]
 #[command(
     name = "tercet-bench",
@@ -33,12 +42,14 @@ Examples:
   cargo run --release -p tercet-bench
   cargo run --release -p tercet-bench -- --only sessions,cache --seconds 600 --timeline timeline.csv
   cargo run --release -p tercet-bench -- --only load,ycsb-b --setups production --keys 10000000
+  cargo run --release -p tercet-bench -- --only many --sizes small --skip restore
+  cargo run --release -p tercet-bench -- --only soak --seconds 3600 --timeline soak.csv
   cargo run --release -p tercet-bench -- --only applications --delay-ms 1 --json bench.json
   cargo run --release -p tercet-bench -- --only cost --rounds 3 --seconds 2 --keys 20000 --baseline /usr/bin/tercet
   cargo run --release -p tercet-bench -- --list"
 )]
 pub(crate) struct Args {
-    /// Only these rows [default: the lasting rows, from load to cache]
+    /// Only these rows [default: the lasting rows, from load to bullmq]
     #[arg(long, value_name = "ROW,…", value_delimiter = ',', hide_possible_values = true,
           value_parser = PossibleValuesParser::new(ROWS.iter().map(|row| row.name)))]
     pub(crate) only: Vec<String>,
@@ -51,15 +62,22 @@ pub(crate) struct Args {
     /// Keys that are stored and worked on
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) keys: u64,
-    /// The setups of Tercet that the lasting rows measure
+    /// The setups of Tercet that the lasting rows measure. The row many takes the first
     #[arg(long, value_name = "SETUP,…", value_delimiter = ',', default_value = "defaults,production")]
     setups: Vec<Setup>,
-    /// Only these workloads, in rows that have several [default: all]
+    /// The sizes that the row many measures
+    #[arg(long, value_name = "SIZE,…", value_delimiter = ',', default_value = "small,large")]
+    pub(crate) sizes: Vec<Size>,
+    /// Only these workloads, in rows that have several. The row many has disk, rates, dbsize, nothing,
+    /// backup, failover, restart, replacement and restore [default: all]
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     workloads: Vec<String>,
     /// Leave out these workloads
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     skip: Vec<String>,
+    /// Leave Redis out of the lasting rows
+    #[arg(long)]
+    no_redis: bool,
     /// Leave out Redis with two replicas
     #[arg(long)]
     pub(crate) no_redis_trio: bool,
@@ -72,7 +90,8 @@ pub(crate) struct Args {
     /// Scales the data of the row many and of the search rows, and the number of library jobs
     #[arg(long, value_name = "PERCENT", default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..))]
     scale: u16,
-    /// Commands per second in the rows paced and followers [default: 2000, and half of the peak]
+    /// Commands per second in the rows paced [default: 2000], many and soak [default: 1000], and
+    /// followers [default: half of the peak]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) rate: Option<u32>,
     /// The share of a core for each frontend in scale-shards
@@ -132,7 +151,12 @@ impl Args {
     pub(crate) fn lasting_systems(&self) -> Vec<Kind> {
         let all = [(Setup::Defaults, Kind::Tercet4), (Setup::Production, Kind::Production)];
         let wanted = all.into_iter().filter(|(setup, _)| self.setups.contains(setup));
-        wanted.map(|(_, kind)| kind).chain([Kind::Redis]).collect()
+        wanted.map(|(_, kind)| kind).chain((!self.no_redis).then_some(Kind::Redis)).collect()
+    }
+
+    /// Returns whether `--setups` names the production setup first.
+    pub(crate) fn prefers_production(&self) -> bool {
+        self.setups.first() == Some(&Setup::Production)
     }
 
     pub(crate) fn wants(&self, workload: &str) -> bool {
@@ -173,10 +197,19 @@ mod tests {
     fn the_default_is_a_minute_on_a_million_keys_for_each_lasting_row() {
         let args = parse("").unwrap();
         let names = Vec::from_iter(args.rows().iter().map(|row| row.name)).join(" ");
-        assert_eq!(names, "load ycsb-a ycsb-b ycsb-c even paced counters queues sessions cache");
+        assert_eq!(names, "load ycsb-a ycsb-b ycsb-c even paced counters queues sessions cache bullmq");
         assert_eq!((args.settings().keys, args.settings().span.lasting.as_secs()), (1_000_000, 60));
         assert_eq!(args.lasting_systems(), [Kind::Tercet4, Kind::Production, Kind::Redis]);
         assert_eq!(parse("--setups production").unwrap().lasting_systems(), [Kind::Production, Kind::Redis]);
+    }
+
+    #[test]
+    fn setups_and_sizes_can_be_left_out() {
+        let (all, some) =
+            (parse("").unwrap(), parse("--no-redis --setups production --sizes large").unwrap());
+        assert_eq!(some.lasting_systems(), [Kind::Production]);
+        assert!(some.prefers_production() && !all.prefers_production());
+        assert_eq!((all.sizes, some.sizes), (vec![Size::Small, Size::Large], vec![Size::Large]));
     }
 
     #[test]

@@ -5,6 +5,7 @@ use comfy_table::{CellAlignment, Table, presets};
 use crate::figure::{Figure, Ratio, short};
 use crate::rows::{Report, Timeline};
 use crate::sample::Latency;
+use crate::systems::footprint::Footprint;
 
 /// Every figure of rows that are not wide: its median, and how far it spreads.
 pub(crate) fn figures(reports: &[Report]) -> Table {
@@ -84,9 +85,12 @@ fn align(table: &mut Table, numbers: &[usize]) {
     }
 }
 
-/// A CSV file with a line for each interval of each timeline. `second` is the end of the interval.
+/// A CSV file with a line for each interval of each timeline. `second` is the end of the interval. The columns of
+/// memory and disk space are empty unless the row records them.
 pub(crate) fn timelines(reports: &[Report]) -> String {
-    let mut text = "row,system,round,second,per_second,p50_ms,p99_ms,longest_ms\n".to_owned();
+    let mut text = "row,system,round,second,per_second,p50_ms,p99_ms,longest_ms,errors,\
+        frontends_mib,workers_mib,databases_mib,wal_mib,archive_mib\n"
+        .to_owned();
     for Report { row, timelines, .. } in reports {
         for Timeline { system, round, intervals } in timelines {
             let mut second = 0.0;
@@ -95,7 +99,16 @@ pub(crate) fn timelines(reports: &[Report]) -> String {
                 let Latency { p50_us, p99_us, max_us, .. } = sample.latency.unwrap_or_default();
                 let [p50, p99, longest] = [p50_us, p99_us, max_us].map(|us| us as f64 / 1e3);
                 let rate = sample.per_second;
-                text += &format!("{row},\"{system}\",{round},{second:.1},{rate:.0},{p50},{p99},{longest}\n");
+                text += &format!(
+                    "{row},\"{system}\",{round},{second:.1},{rate:.0},{p50},{p99},{longest},{}",
+                    sample.failures
+                );
+                text += &match sample.footprint {
+                    Some(Footprint { frontends, workers, databases, wal, archive }) => {
+                        format!(",{frontends:.1},{workers:.1},{databases:.1},{wal:.1},{archive:.1}\n")
+                    }
+                    None => ",,,,,\n".to_owned(),
+                };
             }
         }
     }
@@ -162,7 +175,8 @@ mod tests {
         let timeline =
             Timeline { system: "a, b", round: 1, intervals: vec![sample(5.0, 70.0), sample(2.5, 9.0)] };
         let text = timelines(&[Report { timelines: vec![timeline], ..report() }]);
-        let expected = ["set,\"a, b\",1,5.0,70,0.5,9,20.25", "set,\"a, b\",1,7.5,9,0.5,9,20.25"];
+        let expected =
+            ["set,\"a, b\",1,5.0,70,0.5,9,20.25,0,,,,,", "set,\"a, b\",1,7.5,9,0.5,9,20.25,0,,,,,"];
         assert_eq!(Vec::from_iter(text.lines().skip(1)), expected);
     }
 

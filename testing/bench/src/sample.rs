@@ -5,6 +5,8 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
+use crate::systems::footprint::Footprint;
+
 /// How long something is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Span {
@@ -25,6 +27,9 @@ pub(crate) struct Sample {
     pub(crate) failures: u64,
     /// The error text of one failure.
     pub(crate) failure: Option<String>,
+    /// The cluster's memory and disk space at the end of the measurement, if they were recorded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) footprint: Option<Footprint>,
 }
 
 impl Sample {

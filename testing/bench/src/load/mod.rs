@@ -4,10 +4,13 @@
 //! several that wake each other. Each connection keeps a fixed number of commands in flight, so a
 //! slow server gets less load. Only the open loop shows how it copes with clients that do not wait.
 
+pub(crate) mod bullmq;
 mod client;
 pub(crate) mod documents;
 pub(crate) mod open;
+pub(crate) mod steady;
 pub(crate) mod template;
+pub(crate) mod traffic;
 pub(crate) mod wire;
 pub(crate) mod work;
 
@@ -29,9 +32,7 @@ const DRAIN_DEADLINE: Duration = Duration::from_secs(60);
 /// The time allowed for storing every key once.
 pub(crate) const FILL_DEADLINE: Duration = Duration::from_secs(3 * 3_600);
 /// The length of the intervals of a [`Series`].
-const INTERVAL: Duration = Duration::from_secs(5);
-/// Keeps the bystander from being a load itself.
-const BYSTANDER_PAUSE: Duration = Duration::from_millis(5);
+pub(crate) const INTERVAL: Duration = Duration::from_secs(5);
 const FILLING_CLIENTS: usize = 32;
 const FILLING_PIPELINE: usize = 32;
 /// The most bytes in flight, over all requests, while the store is filled.
@@ -272,33 +273,6 @@ pub(crate) async fn connect(at: SocketAddr) -> anyhow::Result<redis::aio::Multip
 pub(crate) async fn info(at: SocketAddr, section: &str, field: &str) -> anyhow::Result<Option<String>> {
     let text: String = redis::cmd("INFO").arg(section).query_async(&mut connect(at).await?).await?;
     Ok(text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).map(str::to_owned))
-}
-
-/// Runs `action` while another client sends small commands for a key of its own, and returns what
-/// that client saw.
-pub(crate) async fn with_bystander<T>(
-    at: SocketAddr,
-    action: impl Future<Output = anyhow::Result<T>>,
-) -> anyhow::Result<(T, Seen)> {
-    let (mut client, (running, stop)) = (connect(at).await?, oneshot::channel::<()>());
-    let bystander = tokio::spawn(async move {
-        let mut seen = Seen::new();
-        for command in [redis::Cmd::set("bystander", 1), redis::Cmd::get("bystander")].iter().cycle() {
-            let begun = Instant::now();
-            if let Err(error) = command.exec_async(&mut client).await {
-                seen.failed(|| error.to_string());
-            }
-            seen.took(begun.elapsed());
-            if running.is_closed() {
-                break;
-            }
-            tokio::time::sleep(BYSTANDER_PAUSE).await;
-        }
-        seen
-    });
-    let outcome = action.await?;
-    drop(stop);
-    Ok((outcome, bystander.await?))
 }
 
 /// Sets every key of `work` once, or runs its template once for each key number.

@@ -96,10 +96,6 @@ impl Work {
         Self { keys, ..Self::new(Command::Template(text), 32, 1, 100) }
     }
 
-    pub(crate) const fn alone(self) -> Self {
-        Self { clients: 1, ..self }
-    }
-
     /// On so many keys, or as many as values of this size allow.
     pub(crate) const fn among(self, keys: u64) -> Self {
         let most = DATA_BYTES_MAX / self.value_bytes as u64;

@@ -4,12 +4,14 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use tercet_harness::tools::is_installed;
 
+use super::applications::run_library;
 use super::{Bench, CLIENTS, Report, Timeline};
 use crate::figure::Target;
 use crate::load::open::{self, Offer};
 use crate::load::work::{Command, Popularity, Work};
-use crate::load::{self, FILL_DEADLINE, Load};
+use crate::load::{self, FILL_DEADLINE, Load, bullmq};
 use crate::sample::{Series, Span};
 use crate::systems::usage::Pids;
 use crate::systems::{Kind, System};
@@ -22,6 +24,8 @@ const PACED_RATE: f64 = 2_000.0;
 const IDLE_CORES: f64 = 0.15;
 const IDLE_SPAN: Duration = Duration::from_secs(3);
 const IDLE_DEADLINE: Duration = Duration::from_secs(120);
+/// The longest wait for a system to become idle before a measurement.
+const SETTLE_DEADLINE: Duration = Duration::from_secs(30);
 const RATE: &str = "1/s";
 const P99: &str = "ms (p99)";
 
@@ -39,10 +43,16 @@ pub(crate) enum Lasting {
     Sessions,
     /// SET of new keys, after `maxmemory` has been set to the size of the stored keys.
     Cache,
+    /// The real BullMQ adds jobs and works them off. The row stores no keys beforehand.
+    BullMq,
 }
 
 impl Lasting {
-    fn work(self, keys: u64) -> Work {
+    /// Returns the commands of the row, on this number of stored keys.
+    ///
+    /// # Panics
+    /// Panics for [`Self::BullMq`], whose commands come from the library.
+    pub(super) fn work(self, keys: u64) -> Work {
         let mix = |reads_percent, popularity| Command::Mix { reads_percent, popularity };
         let (command, keys) = match self {
             Self::Load => return Work { keys, ..Work::new(Command::Set, 4, 200, VALUE_BYTES) },
@@ -52,13 +62,14 @@ impl Lasting {
             Self::Queues => (Command::Template("RPUSH queue:{k} {v} | LPOP queue:{k}"), QUEUES),
             Self::Sessions => (Command::Template("SETEX session:{u} 10 {v}"), keys),
             Self::Cache => (Command::Template("SET cache:{u} {v}"), keys),
+            Self::BullMq => unreachable!("BullMQ makes its own commands"),
         };
         Work { keys, ..Work::new(command, CLIENTS, 1, VALUE_BYTES) }
     }
 
     /// Whether the workload leaves a system with work or settings that would distort later measurements.
     fn spoils_system(self) -> bool {
-        matches!(self, Self::Sessions | Self::Cache)
+        matches!(self, Self::Sessions | Self::Cache | Self::BullMq)
     }
 }
 
@@ -71,20 +82,27 @@ impl Bench<'_> {
         report: &mut Report,
     ) -> anyhow::Result<()> {
         report.wide = true;
+        if row == Lasting::BullMq && !is_installed(bullmq::NODE) {
+            report.skipped.push("Node.js is not installed".to_owned());
+            return Ok(());
+        }
         let kinds = self.args.lasting_systems();
         for round in 1..=self.settings.rounds {
             if row == Lasting::Load {
                 self.end_all_but(&[]).await?;
             }
             for &kind in &kinds {
-                if self.have(kind, report).await? {
-                    // A system that fails is dropped, so that the next row starts a new one.
-                    let system = self.running.remove(&kind).context("it was just started")?;
-                    match Box::pin(self.take_turn(row, kind, round, system, report)).await {
-                        Ok(system) => self.running.extend(system.map(|system| (kind, system))),
-                        Err(error) => report.failed.push(format!("{}: {error:#}", kind.name())),
+                let turn = async {
+                    if self.have(kind, report).await? {
+                        // A system that fails is dropped, so that the next row starts a new one.
+                        let system = self.running.remove(&kind).context("it was just started")?;
+                        let system = self.take_turn(row, kind, round, system, report).await?;
+                        self.running.extend(system.map(|system| (kind, system)));
                     }
-                }
+                    Ok(())
+                };
+                let outcome = Box::pin(turn).await;
+                report.note(kind.name(), outcome);
             }
         }
         let unit = if row == Lasting::Paced { P99 } else { RATE };
@@ -104,7 +122,7 @@ impl Bench<'_> {
         report: &mut Report,
     ) -> anyhow::Result<Option<System>> {
         let (name, at, pids) = (kind.name(), system.resp(), system.pids().await?);
-        if row != Lasting::Load {
+        if !matches!(row, Lasting::Load | Lasting::BullMq) {
             system.fill(Lasting::Load.work(self.settings.keys)).await?;
         }
         match row {
@@ -114,42 +132,48 @@ impl Bench<'_> {
             }
             Lasting::Queues => load::fill(at, Work::template("RPUSH queue:{k} *10 {v}", QUEUES)).await?,
             Lasting::Cache => limit_to_present_size(&system).await?,
+            // Adding one job installs the library, if it is missing.
+            Lasting::BullMq => drop(run_library("bullmq", "add", 1, at).await?),
             _ => {}
         }
-        until_idle(&pids).await?;
+        settle(&pids).await?;
         system.check_durable().await?;
 
-        let (work, lasting, before) = (row.work(self.settings.keys), self.settings.span.lasting, pids.cpu()?);
+        let work = || row.work(self.settings.keys);
+        let (lasting, before) = (self.settings.span.lasting, pids.cpu()?);
         let series = match row {
-            Lasting::Load => Load::start_in_order(at, work)?.record(FILL_DEADLINE).await?,
+            Lasting::Load => Load::start_in_order(at, work())?.record(FILL_DEADLINE).await?,
             Lasting::Paced => {
                 let span = Span { warm_up: Duration::ZERO, lasting };
-                open::measure(at, work, Offer { rate: self.settings.rate.unwrap_or(PACED_RATE), span })
+                open::measure(at, work(), Offer { rate: self.settings.rate.unwrap_or(PACED_RATE), span })
                     .await?
             }
-            _ => Load::start(at, work)?.record(lasting).await?,
+            Lasting::BullMq => bullmq::record(at, lasting).await?,
+            _ => Load::start(at, work())?.record(lasting).await?,
         };
-        let (used, ended) = (pids.cpu()?.since(before), Instant::now());
-        self.progress.say(&format!("{}: {name}: {:.0}/s", report.row, series.whole.per_second));
+        let (after, ended) = (pids.cpu(), Instant::now());
         let Series { whole, intervals } = series;
         let longest_us = whole.latency.map_or(0, |latency| latency.max_us);
-        report.costs(name, whole, used);
+        // If a process has died, its processor time is unknown, but the clients' figures still count.
+        report.costs(name, whole, after.as_ref().map(|after| after.since(before)).unwrap_or_default());
         report.add(name, "ms (longest)", longest_us as f64 / 1e3);
         let timeline = Timeline { system: name, round, intervals };
         if let Some(trend) = timeline.trend() {
             report.add(name, "last tenth / second", trend);
         }
         report.timelines.push(timeline);
+        after?;
         if let System::Tercet(tercet) = &system {
-            for (unit, left) in tercet.backlog().await? {
-                report.add(name, unit, left);
-            }
+            let backlog = tercet.backlog().await;
+            let added =
+                backlog.map(|all| all.into_iter().for_each(|(unit, left)| report.add(name, unit, left)));
+            report.note(&format!("{name}: the backlog"), added);
         }
         if row == Lasting::Cache {
             let [size, limit] = [memory(&system, "used_memory").await?, memory(&system, "maxmemory").await?];
             report.add(name, "% of maxmemory", 100.0 * size as f64 / limit as f64);
         }
-        let is_idle = until_idle(&pids).await?;
+        let is_idle = until_idle(&pids, IDLE_DEADLINE).await?;
         report.add(name, "s until idle", ended.elapsed().saturating_sub(IDLE_SPAN).as_secs_f64());
         if !is_idle {
             report.failed.push(format!("{name} is still busy {IDLE_DEADLINE:?} after the load"));
@@ -180,10 +204,15 @@ async fn limit_to_present_size(system: &System) -> anyhow::Result<()> {
     Ok(set.exec_async(&mut load::connect(system.resp()).await?).await?)
 }
 
-/// Waits for the background work of a system to end. Returns false if it has not within [`IDLE_DEADLINE`].
-async fn until_idle(pids: &Pids) -> anyhow::Result<bool> {
+/// Waits for the background work of a system to end, but no longer than [`SETTLE_DEADLINE`].
+pub(super) async fn settle(pids: &Pids) -> anyhow::Result<()> {
+    until_idle(pids, SETTLE_DEADLINE).await.map(drop)
+}
+
+/// Waits for the background work of a system to end. Returns false if it has not within `deadline`.
+async fn until_idle(pids: &Pids, deadline: Duration) -> anyhow::Result<bool> {
     let begun = Instant::now();
-    while begun.elapsed() < IDLE_DEADLINE {
+    while begun.elapsed() < deadline {
         if pids.per_second(IDLE_SPAN).await?.total().as_secs_f64() < IDLE_CORES {
             return Ok(true);
         }

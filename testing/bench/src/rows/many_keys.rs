@@ -1,145 +1,196 @@
-//! Routine events with ten million keys, against one million. Storing the keys takes long, so it is done only once.
+//! The row `many` measures rates and routine events with ten million keys, against one million.
+//!
+//! Storing the keys takes long, so all steps of a size share one cluster. A step that fails is noted in the report, and
+//! the next step still runs.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::path::Path;
+use std::time::Duration;
 
-use anyhow::{Context, ensure};
-use tercet_harness::status::Status;
-
-use super::{Bench, Report, WORKERS};
+use super::lasting::{Lasting, settle};
+use super::{Bench, Report, STEADY_RATE, Timeline, WORKERS, upkeep};
+use crate::cli::Size;
 use crate::figure::Target::{AtLeast, AtMost};
-use crate::load::work::Work;
-use crate::load::{self, template};
-use crate::sample::Span;
-use crate::systems::tercet::{Tercet, until};
+use crate::load::steady::{Plan, Steady};
+use crate::load::traffic::HALF_SET;
+use crate::load::work::{Popularity, Work};
+use crate::load::{self, FILL_DEADLINE, Load};
+use crate::sample::{Series, Span};
+use crate::systems::tercet::Tercet;
 
-const DEADLINE: Duration = Duration::from_secs(3_600);
-const MILLION: u64 = 1_000_000;
-/// The number of keys that one operation stores while the cluster is filled.
-const BATCH: u64 = 100;
-const SET: Work = Work::template("SET key:{k} {v}", MILLION);
-const GET: Work = Work::template("GET key:{k}", MILLION);
-/// Rates are measured only this long, because a longer load would warm the cache of the smaller cluster.
-const COLD_SPAN: Span = Span { warm_up: Duration::from_secs(1), lasting: Duration::from_secs(5) };
-/// The worker that is killed and replaced.
-const LOST: &str = "w2";
+const FRONTENDS: u16 = 2;
+const COPIES: f64 = 3.0;
+/// The rates with a warm cache have these names and percentages of GETs.
+const MIXES: [(&str, u8); 2] = [("warm 95 % GET", 95), ("warm half SET", 50)];
+const MIX_SPAN: Span = Span { warm_up: Duration::from_secs(1), lasting: Duration::from_secs(20) };
+/// DBSIZE is sent this often, and the median time counts.
+const COUNTS: usize = 5;
+/// The length of the step in which steady clients run beside no event.
+const QUIET: Duration = Duration::from_secs(10);
+/// Steady clients run this long before an event, so that they are connected.
+const BEFORE: Duration = Duration::from_secs(1);
+/// Steady clients run this long after an event, so that they see its aftermath.
+const AFTER: Duration = Duration::from_secs(4);
+
+fn label(step: &str, keys: u64) -> String {
+    format!("{step}, {keys} keys")
+}
 
 impl Bench<'_> {
     pub(super) async fn many_keys(&self, report: &mut Report) -> anyhow::Result<()> {
         report.wide = true;
-        let [few, many] = [MILLION, 10 * MILLION].map(|keys| self.settings.scaled(keys));
-        let label = |job: &str, keys| format!("{job}, {keys} keys");
-        let (info, span) = (Work::template("INFO", 1), COLD_SPAN);
-        for keys in [few, many] {
-            let begun = Instant::now();
-            let mut tercet = Tercet::start_with(self.place, WORKERS, &["--frontends=2"], &[]).await?;
-            self.progress.say(&format!("storing {keys} keys"));
-            tercet.fill(Work::template("*100 SET key:{i} {v}", keys.div_ceil(BATCH))).await?;
-            let storing_few = begun.elapsed().mul_f64(few as f64 / keys as f64);
-            self.progress.say("measuring");
-            report.add(
-                &label("disk", keys),
-                "bytes per copy",
-                tercet.stored_bytes().await? / 3.0 / keys as f64,
-            );
-            let pause = fail_over(&tercet).await?;
-            report.add(&label("failover", keys), "ms", pause.as_secs_f64() * 1e3);
+        for &size in &self.args.sizes {
+            let keys = self.keys_of(size);
+            let outcome = Box::pin(self.measure_size(keys, report)).await;
+            report.note(&format!("{keys} keys"), outcome);
+        }
+        let mut compare = |step, unit, target| {
+            let [large, small] = [Size::Large, Size::Small].map(|size| label(step, self.keys_of(size)));
+            report.compare(&large, &small, unit, target);
+        };
+        MIXES.into_iter().for_each(|(step, _)| compare(step, "1/s", Some(AtLeast(0.8))));
+        ["DBSIZE", "failover", "restart"].into_iter().for_each(|step| compare(step, "ms", Some(AtMost(2.0))));
+        ["backup", "replacement", "restore"].into_iter().for_each(|step| compare(step, "ms", None));
+        Ok(())
+    }
+
+    fn keys_of(&self, size: Size) -> u64 {
+        self.settings.scaled(if size == Size::Small { 1_000_000 } else { 10_000_000 })
+    }
+
+    /// Returns the number of keys that clients use after the load. That number is the same at both sizes.
+    fn working_set(&self) -> u64 {
+        self.keys_of(Size::Small)
+    }
+
+    async fn start_cluster(&self) -> anyhow::Result<Tercet> {
+        match self.args.prefers_production() {
+            true => Tercet::production(self.place, WORKERS, FRONTENDS).await,
+            false => {
+                Tercet::start_with(self.place, WORKERS, &[&format!("--frontends={FRONTENDS}")], &[]).await
+            }
+        }
+    }
+
+    async fn measure_size(&self, keys: u64, report: &mut Report) -> anyhow::Result<()> {
+        let dir = tempfile::tempdir_in(&self.place.dir)?;
+        let backup = dir.path().join("backup");
+        let mut tercet = self.start_cluster().await?;
+        self.store(&tercet, keys, report).await?;
+        for step in ["disk", "rates", "dbsize", "nothing", "backup", "failover", "restart", "replacement"] {
+            if self.args.wants(step) || step == "backup" && self.args.wants("restore") {
+                self.progress.say(&label(step, keys));
+                let outcome = Box::pin(self.take_step(step, &mut tercet, keys, &backup, report)).await;
+                report.note(&label(step, keys), outcome);
+            }
+        }
+        report.note("stopping the cluster", tercet.end().await);
+        // Dropping the cluster deletes its data, which makes room on the disk for the restored cluster.
+        drop(tercet);
+        if self.args.wants("restore") {
+            let name = label("restore", keys);
+            self.progress.say(&name);
+            let mut tercet = self.start_cluster().await?;
+            report.took(&name, upkeep::transfer(&tercet, "restore", &backup).await?);
+            upkeep::count_keys(tercet.resp(), keys).await?;
             tercet.end().await?;
-            report.add(
-                &label("start", keys),
-                "ms",
-                timed(tercet.up.start_again(1)).await?.as_secs_f64() * 1e3,
-            );
-            let at = tercet.resp();
-            report.time(&label("first INFO", keys), at, template::once(at, info)).await?;
-            // The first GETs compete with the comparisons that follow a start; `measure` then waits for their end.
-            // One client reads too few keys to warm the cache.
-            for (job, work) in [("first GETs", GET.alone()), ("cold GET", GET.alone()), ("SET", SET)] {
-                let sample = tercet.measure(Work { keys, ..work }, span).await?;
-                report.add(&label(job, keys), "1/s", sample.per_second);
-                report.sample(&label(job, keys), sample);
-            }
-            report.time(&label("INFO", keys), at, template::once(at, info)).await?;
-            if self.args.wants("backup") {
-                let backup = tercet.up.dir().join("backup").display().to_string();
-                report
-                    .time(&label("backup", keys), at, timed(tercet.up.tercet(&["backup", &backup])))
-                    .await?;
-            }
-            if self.args.wants("re-replication") {
-                tercet.up.node("kill", LOST).await?;
-                let is_replaced = |status: &Status| status.holds(LOST) == 0 && status.is_replicated();
-                // With little data, the whole change may fit between two polls.
-                let has_begun = |status: &Status| status.is_changing() || is_replaced(status);
-                tercet.wait(DEADLINE, "the ring changes", has_begun).await?;
-                let replaced = timed(tercet.wait(DEADLINE, "the ring has changed", is_replaced));
-                report.time(&label("re-replication", keys), at, replaced).await?;
-            }
-            if self.args.wants("expiry") {
-                self.progress.say("setting an expiry");
-                let expired_before = expired_keys(at).await?;
-                expire_together(at, few, 2 * storing_few).await?;
-                let deleted = timed(until_expired(at, expired_before + few / BATCH * BATCH));
-                report.time(&label("expiry", keys), at, deleted).await?;
-            }
-        }
-        for job in ["cold GET", "SET"] {
-            report.compare(&label(job, many), &label(job, few), "1/s", Some(AtLeast(0.7)));
-        }
-        for (job, growth) in [
-            ("failover", 2.0),
-            ("start", 2.0),
-            ("INFO", 2.0),
-            ("expiry", 2.0),
-            ("backup", 10.0),
-            ("re-replication", 10.0),
-        ] {
-            report.compare(&label(job, many), &label(job, few), "ms", Some(AtMost(growth)));
         }
         Ok(())
     }
-}
 
-async fn timed<T>(action: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<Duration> {
-    let begun = Instant::now();
-    Box::pin(action).await?;
-    Ok(begun.elapsed())
-}
+    async fn store(&self, tercet: &Tercet, keys: u64, report: &mut Report) -> anyhow::Result<()> {
+        let name = label("load", keys);
+        self.progress.say(&name);
+        let load = Load::start_in_order(tercet.resp(), Lasting::Load.work(keys))?;
+        let Series { whole, intervals } = load.record(FILL_DEADLINE).await?;
+        report.add(&name, "1/s", whole.per_second);
+        report.waits(&name, &whole);
+        report.sample(&name, whole);
+        report.timelines.push(Timeline { system: name.leak(), round: 1, intervals });
+        settle(&tercet.pids().await?).await
+    }
 
-/// Kills the active frontend. Returns the time until the standby took a write.
-async fn fail_over(tercet: &Tercet) -> anyhow::Result<Duration> {
-    let [active, standby] = tercet.up.active_and_standby().await?;
-    let begun = Instant::now();
-    tercet.up.node("kill", &active.name).await?;
-    until(DEADLINE, "the standby takes over", async || {
-        let written =
-            redis::Cmd::set("bystander", 1).exec_async(&mut load::connect(standby.address).await?).await;
-        Ok(written.map_err(|error| error.to_string()))
-    })
-    .await?;
-    Ok(begun.elapsed())
-}
+    /// Runs the step that has this name in `--workloads`.
+    async fn take_step(
+        &self,
+        step: &str,
+        tercet: &mut Tercet,
+        keys: u64,
+        backup: &Path,
+        report: &mut Report,
+    ) -> anyhow::Result<()> {
+        let name = &label(step, keys);
+        match step {
+            "disk" => report.add(name, "bytes per copy", tercet.stored_bytes().await? / COPIES / keys as f64),
+            "rates" => {
+                self.warm_rates(tercet.resp(), keys, report).await?;
+                settle(&tercet.pids().await?).await?;
+            }
+            "dbsize" => {
+                let mut times = Vec::new();
+                for _ in 0..COUNTS {
+                    times.push(upkeep::count_keys(tercet.resp(), keys).await?);
+                }
+                times.sort();
+                report.took(&label("DBSIZE", keys), times[COUNTS / 2]);
+                report.add(&label("DBSIZE", keys), "ms (longest)", times[COUNTS - 1].as_secs_f64() * 1e3);
+            }
+            "restart" => {
+                report.note("stopping the cluster", tercet.end().await);
+                report.took(name, upkeep::restart(tercet, FRONTENDS).await?);
+                upkeep::until_whole(tercet).await?;
+                if self.args.wants("replacement") {
+                    settle(&tercet.pids().await?).await?;
+                }
+            }
+            _ => self.beside_clients(step, tercet, name, backup, report).await?,
+        }
+        Ok(())
+    }
 
-/// The number of expired keys whose rows the frontend has deleted.
-async fn expired_keys(at: SocketAddr) -> anyhow::Result<u64> {
-    let text = load::info(at, "stats", "expired_keys").await?;
-    text.and_then(|text| text.parse().ok()).context("INFO has no expired_keys")
-}
+    /// Reads the working set into the cache, and then measures each of [`MIXES`] on it.
+    async fn warm_rates(&self, at: SocketAddr, keys: u64, report: &mut Report) -> anyhow::Result<()> {
+        let read = Work { clients: 8, ..Work::template("*100 GET v100:{i}", self.working_set() / 100) };
+        report.note("warming the cache", load::fill(at, read).await);
+        for (step, reads_percent) in MIXES {
+            let work = Lasting::Mix(reads_percent, Popularity::Even).work(self.working_set());
+            let (name, sample) = (label(step, keys), load::measure(at, work, MIX_SPAN).await?);
+            report.add(&name, "1/s", sample.per_second);
+            report.waits(&name, &sample);
+            report.sample(&name, sample);
+        }
+        Ok(())
+    }
 
-async fn until_expired(at: SocketAddr, keys: u64) -> anyhow::Result<()> {
-    until(DEADLINE, "the expired keys are deleted", async || {
-        let left = keys.saturating_sub(expired_keys(at).await?);
-        Ok(if left == 0 { Ok(()) } else { Err(format!("{left} keys are left")) })
-    })
-    .await
-}
-
-/// Stores so many keys again with the same expiry time, and returns at that time.
-async fn expire_together(at: SocketAddr, keys: u64, ahead: Duration) -> anyhow::Result<()> {
-    let due = tokio::time::Instant::now() + ahead;
-    let text = format!("*100 SET key:{{i}} {{v}} PXAT {}", (UNIX_EPOCH.elapsed()? + ahead).as_millis());
-    load::fill(at, Work::template(text.leak(), keys / BATCH)).await?;
-    ensure!(tokio::time::Instant::now() < due, "keys expired while others were still being stored");
-    tokio::time::sleep_until(due).await;
-    Ok(())
+    /// Times the event of a step while steady clients use the standby, and reports what those clients saw.
+    async fn beside_clients(
+        &self,
+        step: &str,
+        tercet: &Tercet,
+        name: &str,
+        backup: &Path,
+        report: &mut Report,
+    ) -> anyhow::Result<()> {
+        let [active, standby] = tercet.up.active_and_standby().await?;
+        let (frontends, rate) = (vec![standby.address], self.settings.rate.unwrap_or(STEADY_RATE));
+        let clients = Steady::start(Plan { frontends, cycle: HALF_SET, keys: self.working_set(), rate });
+        if step == "nothing" {
+            tokio::time::sleep(QUIET).await;
+        } else {
+            tokio::time::sleep(BEFORE).await;
+            let took = match step {
+                "backup" => upkeep::transfer(tercet, "backup", backup).await,
+                "failover" => upkeep::fail_over(tercet, &active.name, standby.address).await,
+                _ => upkeep::replace_worker(tercet).await,
+            };
+            let outcome = took.map(|took| report.took(name, took));
+            report.note(name, outcome);
+            tokio::time::sleep(AFTER).await;
+        }
+        report.clients(name, clients.finish().await.0);
+        if step == "failover" {
+            tercet.up.node("start", &active.name).await?;
+        }
+        Ok(())
+    }
 }

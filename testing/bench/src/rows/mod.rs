@@ -3,20 +3,21 @@
 mod applications;
 mod cost;
 mod counts;
+mod faults;
 mod followers;
 mod lasting;
 mod many_keys;
 mod scaling;
 mod search;
+mod soak;
 mod standby;
 mod threads;
 mod transfer;
+mod upkeep;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::Context;
 use serde::Serialize;
 use tercet_harness::progress::Progress;
 
@@ -26,8 +27,7 @@ use self::standby::{Failover, Standby};
 use crate::cli::Args;
 use crate::figure::{Figure, Ratio, Target};
 use crate::load::work::Popularity::{Even, Zipfian};
-use crate::load::{Seen, with_bystander};
-use crate::sample::{Latency, Sample, Span};
+use crate::sample::{Sample, Span};
 use crate::systems::usage::Cpu;
 use crate::systems::{Kind, Place, System};
 
@@ -55,8 +55,10 @@ pub(crate) enum Does {
     Followers(Target),
     /// Throughput against the number of shards, each with a processor quota.
     Scaling(Target),
-    /// Failover, start, backup and re-replication with ten million keys, against one million.
+    /// Rates and routine events with ten million keys, against one million.
     ManyKeys,
+    /// Memory, disk space and latency of the production setup under a steady load and faults.
+    Soak,
     /// Keys a second of a restore from an archive, to those of an import.
     Restore(Target),
     /// Indexes and their queries.
@@ -68,6 +70,8 @@ pub(crate) enum Does {
 const CLIENTS: usize = 50;
 /// The size of a cluster that a row starts for itself.
 const WORKERS: u16 = 4;
+/// Steady clients send this many commands a second, unless `--rate` says otherwise.
+const STEADY_RATE: f64 = 1_000.0;
 
 use Target::{AtLeast, AtMost};
 
@@ -84,6 +88,8 @@ pub(crate) const ROWS: &[Row] = &[
     lasting("queues", "RPUSH and then LPOP, on 1,000 lists", Lasting::Queues, Some(AtLeast(0.4))),
     lasting("sessions", "SETEX of new keys that live for 10 s", Lasting::Sessions, Some(AtLeast(0.33))),
     lasting("cache", "SET of new keys at maxmemory, with allkeys-lru", Lasting::Cache, None),
+    lasting("bullmq", "BullMQ's jobs, which are removed on completion", Lasting::BullMq, None),
+    Row { name: "soak", says: "a steady mixed load and faults, in the production setup", does: Does::Soak },
     Row { name: "applications", says: "common workloads, 32 clients", does: Does::Applications(&[Kind::Tercet4, Kind::Redis, Kind::RedisTrio, Kind::Leasing, Kind::Variant, Kind::Baseline], [AtLeast(0.3), AtLeast(0.5)]) },
     Row { name: "archive", says: "the same with an archive, to without", does: Does::Applications(&[Kind::Archiving, Kind::Tercet4], [AtLeast(0.85); 2]) },
     Row { name: "followers", says: "the same with a Redis follower, to without; the lag of a second Tercet", does: Does::Followers(AtLeast(0.85)) },
@@ -162,7 +168,8 @@ impl Row {
             Does::Standby(Standby::Pause(..)) => (1, settings.rounds),
             Does::Restore(_) => (1 + 2 * settings.rounds, 0),
             Does::Applications(systems, _) => (6, 10 * systems.len() * settings.rounds),
-            Does::ManyKeys => (settings.scaled(250) as usize, 6),
+            Does::ManyKeys => (50 + settings.scaled(400) as usize, 0),
+            Does::Soak => (15, 1),
             Does::Search(row) => (1, row.measurements() * settings.rounds),
         };
         let times = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
@@ -211,6 +218,9 @@ pub(crate) struct Report {
     /// Whether the row has so many kinds of figures that each gets a column.
     #[serde(skip)]
     pub(crate) wide: bool,
+    /// If this is set, each figure is printed here as soon as it is known.
+    #[serde(skip)]
+    pub(crate) progress: Option<Progress>,
     /// Systems that are not installed.
     pub(crate) skipped: Vec<String>,
     /// The measurements that went wrong.
@@ -218,6 +228,20 @@ pub(crate) struct Report {
 }
 
 impl Report {
+    fn say(&self, text: &str) {
+        if let Some(progress) = &self.progress {
+            progress.say(&format!("{}: {text}", self.row));
+        }
+    }
+
+    /// Records the error of a step, if the step has failed, so that the row can go on.
+    fn note(&mut self, step: &str, outcome: anyhow::Result<()>) {
+        if let Err(error) = outcome {
+            self.say(&format!("FAILED: {step}: {error:#}"));
+            self.failed.push(format!("{step}: {error:#}"));
+        }
+    }
+
     fn sample(&mut self, name: &str, sample: Sample) {
         if sample.failures > 0 {
             let words = sample.failure.as_deref().unwrap_or_default();
@@ -228,6 +252,7 @@ impl Report {
 
     /// Adds one round's value to a figure.
     fn add(&mut self, name: &str, unit: &'static str, value: f64) {
+        self.say(&format!("{name}: {value:.2} {unit}"));
         match self.figures.iter_mut().find(|figure| figure.name == name && figure.unit == unit) {
             Some(figure) => *figure = Figure::new(name, unit, [&figure.values[..], &[value]].concat()),
             None => self.figures.push(Figure::new(name, unit, vec![value])),
@@ -258,24 +283,26 @@ impl Report {
         self.sample(name, sample);
     }
 
-    /// Runs `action` beside a bystander, and adds the time that it returns.
-    async fn time(
-        &mut self,
-        name: &str,
-        at: SocketAddr,
-        action: impl Future<Output = anyhow::Result<Duration>>,
-    ) -> anyhow::Result<()> {
-        let (took, seen) = Box::pin(with_bystander(at, action)).await.with_context(|| name.to_owned())?;
+    /// Adds the time that an event took.
+    fn took(&mut self, name: &str, took: Duration) {
         self.add(name, "ms", took.as_secs_f64() * 1e3);
-        self.bystander(name, seen);
-        Ok(())
     }
 
-    fn bystander(&mut self, name: &str, seen: Seen) {
-        let latency = Latency::of(&seen.latency);
-        self.add(name, "bystander ms (p99)", latency.p99_us as f64 / 1e3);
-        self.add(name, "bystander ms (longest)", latency.max_us as f64 / 1e3);
-        self.failed.extend(seen.failure.map(|error| format!("{name}: the bystander got {error}")));
+    /// Adds a sample's p99 and its longest latency.
+    fn waits(&mut self, name: &str, sample: &Sample) {
+        let latency = sample.latency.unwrap_or_default();
+        self.add(name, "ms (p99)", latency.p99_us as f64 / 1e3);
+        self.add(name, "ms (longest)", latency.max_us as f64 / 1e3);
+    }
+
+    /// Adds what steady clients saw. Their errors are a figure, and do not fail the row.
+    fn clients(&mut self, name: &str, sample: Sample) {
+        self.waits(name, &sample);
+        self.add(name, "errors", sample.failures as f64);
+        if let Some(words) = &sample.failure {
+            self.say(&format!("{name}: the first error was: {words}"));
+        }
+        self.samples.entry(name.to_owned()).or_default().push(sample);
     }
 
     /// A figure of all samples of that name.
@@ -319,7 +346,9 @@ pub(crate) struct Bench<'a> {
 impl Bench<'_> {
     /// Whatever goes wrong is in the report.
     pub(crate) async fn run(&mut self, row: &Row) -> Report {
-        let mut report = Report { row: row.name, says: row.says, ..Report::default() };
+        let is_long = matches!(row.does, Does::Lasting(..) | Does::ManyKeys | Does::Soak);
+        let progress = is_long.then(|| self.progress.clone());
+        let mut report = Report { row: row.name, says: row.says, progress, ..Report::default() };
         let outcome = match &row.does {
             Does::Lasting(row, target) => Box::pin(self.lasting(*row, *target, &mut report)).await,
             Does::Applications(systems, targets) => self.applications(systems, *targets, &mut report).await,
@@ -329,6 +358,7 @@ impl Bench<'_> {
             Does::Threads(target) => Box::pin(self.threads(*target, &mut report)).await,
             Does::Followers(target) => self.followers(*target, &mut report).await,
             Does::ManyKeys => Box::pin(self.many_keys(&mut report)).await,
+            Does::Soak => Box::pin(self.soak(&mut report)).await,
             Does::Restore(target) => self.restore(*target, &mut report).await,
             Does::Standby(row) => self.standby(*row, &mut report).await,
             Does::Search(row) => Box::pin(self.search(*row, &mut report)).await,
@@ -373,6 +403,7 @@ impl Bench<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sample::Latency;
 
     #[test]
     fn rows_have_names_of_their_own() {
@@ -392,6 +423,14 @@ mod tests {
             Some(0.25)
         );
         assert_eq!([trend(&[9, 9, 9, 4, 2]), trend(&[9, 9, 9, 4]), trend(&[])], [Some(0.5), None, None]);
+    }
+
+    #[test]
+    fn the_trend_of_ten_minutes_is_the_last_minute_divided_by_the_second() {
+        let interval = crate::load::INTERVAL;
+        let minute = |nth: u32| (interval * nth).as_secs() / 60 + 1;
+        let intervals = (0..120).map(|nth| Sample::of(5 * minute(nth), interval)).collect();
+        assert_eq!(Timeline { system: "x", round: 1, intervals }.trend(), Some(10.0 / 2.0));
     }
 
     #[test]

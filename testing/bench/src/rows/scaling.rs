@@ -146,6 +146,7 @@ impl Bench<'_> {
 /// Two loads of the same time, with the latency of the slower.
 fn together(one: Sample, other: Sample) -> Sample {
     Sample {
+        footprint: None,
         seconds: one.seconds,
         per_second: one.per_second + other.per_second,
         latency: one.latency.into_iter().chain(other.latency).max_by_key(|latency| latency.p50_us),

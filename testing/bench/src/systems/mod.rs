@@ -10,6 +10,7 @@ pub(crate) mod callgrind;
 pub(crate) mod command;
 mod delay;
 mod durable;
+pub(crate) mod footprint;
 pub(crate) mod metrics;
 mod pgbench;
 pub(crate) mod postgres;
@@ -101,7 +102,9 @@ impl System {
     pub(crate) async fn start(kind: Kind, place: &Place) -> anyhow::Result<Option<Self>> {
         Ok(match kind {
             Kind::Tercet4 => Some(Self::Tercet(Tercet::start(place, 4).await?.delayed(place).await?)),
-            Kind::Production => Some(Self::Tercet(Tercet::production(place).await?.delayed(place).await?)),
+            Kind::Production => {
+                Some(Self::Tercet(Tercet::production(place, 3, 3).await?.delayed(place).await?))
+            }
             Kind::Archiving => Some(Self::Tercet(Tercet::archiving(place, 4).await?.delayed(place).await?)),
             Kind::Followed => Box::pin(Tercet::followed(place, 4)).await?.map(Self::Tercet),
             Kind::Leasing => {

@@ -80,16 +80,18 @@ impl Tercet {
         Ok(Self { archive: Some(archive), ..tercet })
     }
 
-    /// Three workers, three frontends, an archive, and TLS between the parts. Clients use neither TLS nor a password.
-    pub(super) async fn production(place: &Place) -> anyhow::Result<Self> {
+    /// Starts a cluster with an archive, and with TLS between the parts. Clients use neither TLS nor a password.
+    pub(crate) async fn production(place: &Place, workers: u16, frontends: u16) -> anyhow::Result<Self> {
         let dir = tempfile::tempdir_in(&place.dir)?;
         let path = |name: &str| dir.path().join(name).display().to_string();
         place.tercet.call(&["certs", &path("tls"), "--host=localhost,127.0.0.1"]).await?;
         let files = ["tls/localhost.crt", "tls/localhost.key", "tls/ca.crt"].map(path);
         let env =
             Vec::from_iter(CLUSTER_TLS.iter().zip(&files).map(|((name, _), file)| (*name, file.as_str())));
-        let archive = format!("--archive={}", path("archive"));
-        let tercet = Self::start_with(place, 3, &["--frontends=3", &archive], &env).await?;
+        let flags = [format!("--frontends={frontends}"), format!("--archive={}", path("archive"))];
+        let mut tercet = Self::start_with(place, workers, &[&flags[0], &flags[1]], &env).await?;
+        // A restart repeats the variables, but not the flags.
+        tercet.up.env.push(("TERCET_ARCHIVE".to_owned(), path("archive")));
         Ok(Self { archive: Some(dir), ..tercet })
     }
 
