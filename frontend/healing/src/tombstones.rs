@@ -13,7 +13,9 @@ use std::collections::BTreeSet;
 use tercet_common::{KeyHash, PartitionId, Partitions, RowId};
 
 /// The mean number of tombstones that wait in a partition under steady deletions. The fullest has twice as many.
-const WAITING_PER_PARTITION: usize = 128;
+/// More would make a batch cheaper, but tombstones that wait for long reach the workers' tables, which costs more. The
+/// cost of deletions would also arrive only minutes after they began.
+const WAITING_PER_PARTITION: usize = 48;
 /// The number of tombstones at which a partition's collection is due, however few the other partitions have.
 const BATCH_FULL: usize = 1_024;
 /// The fewest tombstones for which a partition gets a collection. Fewer are left to the routine comparison.
@@ -153,14 +155,15 @@ mod tests {
 
     #[test]
     fn steady_deletions_are_collected_evenly_and_in_large_batches() {
-        const PER_CALL: usize = 4_096;
+        const PER_CALL: usize = 32 * WAITING_PER_PARTITION;
         let mut tombstones = Tombstones::new(Partitions::ALL);
         for call in 0..200 {
             (call * PER_CALL..(call + 1) * PER_CALL).for_each(|n| tombstones.add(row_id(n % 1_024, n)));
             let due = tombstones.due();
             let batches = Vec::from_iter(due.into_iter().map(|id| named(&mut tombstones, id).len()));
             assert!(tombstones.names <= tombstones.level && batches.len() <= 33, "{batches:?} at {call}");
-            assert!(call < 100 || batches.iter().all(|len| *len >= 190), "{batches:?} at {call}");
+            let is_large = |len: &usize| *len >= WAITING_PER_PARTITION * 3 / 2 - 2;
+            assert!(call < 100 || batches.iter().all(is_large), "{batches:?} at {call}");
         }
     }
 
