@@ -415,7 +415,7 @@ impl Draft {
             return Ok(());
         }
         if let Err(too_many) = check_key_count(self.cells.len() + self.missing.len() + keys.len()) {
-            if !self.scout.as_ref().is_some_and(|scout| scout.experience.has_guessed) {
+            if !self.scout.as_ref().is_some_and(|scout| scout.history.has_guessed) {
                 return Err(too_many);
             }
             // The program starts again without guesses.
