@@ -9,7 +9,7 @@ pub const UNUSABLE: u8 = 2;
 /// The exit code of `tercet scrub` when it has found damage and repaired all of it.
 pub const REPAIRED: u8 = 3;
 
-/// Error context that selects the exit code [`UNUSABLE`].
+/// Error context that says the cluster cannot be reached or used. It makes the program exit with [`UNUSABLE`].
 #[derive(Debug, thiserror::Error)]
 #[error("cannot use the cluster")]
 pub struct Unreached;

@@ -65,7 +65,8 @@ impl Cluster {
         }
     }
 
-    /// Does not return while a core's lock is stuck.
+    /// Takes and releases the lock of each of this shard's cores. If one is never released, this call blocks too, so that
+    /// the caller's check of progress does not take a stuck shard for a healthy one.
     pub fn check_cores(&self) {
         self.formed().iter().flat_map(|formed| &formed.cells).for_each(|cell| drop(cell.core.lock()));
     }

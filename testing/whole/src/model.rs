@@ -23,8 +23,8 @@ pub(crate) enum KeyCommand {
     Pop(usize),
     /// Moves an element from the head of this key's list to the tail of the other key's.
     Move(usize),
-    /// FT.SEARCH over the group's two documents. It answers how many of them exist, and then their numbers in rising
-    /// order.
+    /// FT.SEARCH over the group's two documents. It answers how many of them exist, and then the numbers that they
+    /// hold, in rising order.
     Search,
 }
 

@@ -76,7 +76,7 @@ pub(crate) struct Work {
     pub(crate) command: Command,
     /// The number of client connections.
     pub(crate) clients: usize,
-    /// Commands that each of them keeps under way.
+    /// The number of commands that each client has sent and not yet had answered.
     pub(crate) pipeline: usize,
     pub(crate) value_bytes: usize,
     /// Keys are drawn from so many, evenly unless the command says otherwise.

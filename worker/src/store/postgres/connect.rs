@@ -175,7 +175,7 @@ impl Lost {
     }
 }
 
-/// The purpose of a connection.
+/// The purpose of a connection to PostgreSQL, which determines its settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     Control,
