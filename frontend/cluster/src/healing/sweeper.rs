@@ -5,7 +5,7 @@
 //! If that is not enough, its [throttle](tercet_healing::throttle) slows the writers down.
 //!
 //! Where many keys of a partition have expired long ago, their versions are [collected](tercet_healing::expired) without
-//! tombstones. [`tercet_healing::sweeping`] decides which keys go that way, and paces the rounds.
+//! tombstones. [`tercet_healing::sweeping`] decides which keys go that way, and the schedule that their rounds follow.
 
 use std::time::{Duration, Instant};
 
