@@ -95,15 +95,11 @@ impl Urgency {
     }
 
     /// Returns for how much longer than intended these expired versions have waited, or zero if they are too few to be
-    /// a backlog. It takes the median, so that a few keys that cannot be deleted do not count.
+    /// a backlog. They must be in the order of their partitions. A crowded partition counts by itself too, because a
+    /// listing cuts it short, so that it may be the smaller part of a page however many keys it has.
     pub fn lag(self, rows: &[Row], now: UnixMillis) -> Duration {
-        let mut expiries = Vec::from_iter(rows.iter().filter_map(|row| row.content.expires_at()));
-        if expiries.len() < BACKLOG_KEYS_MIN {
-            return Duration::ZERO;
-        }
-        let middle = expiries.len() / 2;
-        let median = *expiries.select_nth_unstable(middle).1;
-        let waited = Duration::from_millis(now.0.saturating_sub(median.0).max(0).cast_unsigned());
+        let crowded = rows.chunk_by(is_same_partition).filter(|rows| rows.len() >= CROWDED_KEYS);
+        let waited = crowded.map(|rows| median_wait(rows, now)).fold(median_wait(rows, now), Duration::max);
         match self {
             Self::Timely => waited,
             Self::Patient => waited.saturating_sub(PATIENT_ROUND_MAX),
@@ -172,6 +168,18 @@ impl Backlog {
     pub fn calls_for_hurry(&self) -> bool {
         self.has_left_rows() || !self.lag().is_zero()
     }
+}
+
+/// Returns the median time since these versions expired, or zero if they are too few to be a backlog. With the median, a
+/// few keys that cannot be deleted do not count.
+fn median_wait(rows: &[Row], now: UnixMillis) -> Duration {
+    let mut expiries = Vec::from_iter(rows.iter().filter_map(|row| row.content.expires_at()));
+    if expiries.len() < BACKLOG_KEYS_MIN {
+        return Duration::ZERO;
+    }
+    let middle = expiries.len() / 2;
+    let median = *expiries.select_nth_unstable(middle).1;
+    Duration::from_millis(now.0.saturating_sub(median.0).max(0).cast_unsigned())
 }
 
 fn is_same_partition(one: &Row, other: &Row) -> bool {
@@ -297,6 +305,16 @@ mod tests {
             (at_start, at_end)
         });
         assert_eq!(hurries, [(false, false), (false, true), (true, true), (true, true), (false, false)]);
+    }
+
+    #[test]
+    fn the_lag_of_a_crowded_partition_shows_among_more_young_keys() {
+        let young = Row { key: Key::new(Database::ZERO, "other").unwrap(), ..row(-1_000) };
+        assert!(!is_same_partition(&young, &row(0)));
+        for (old_keys, seconds) in [(CROWDED_KEYS, 100), (CROWDED_KEYS - 1, 1)] {
+            let rows = [vec![row(-100_000); old_keys], vec![young.clone(); 4 * CROWDED_KEYS]].concat();
+            assert_eq!(Urgency::Timely.lag(&rows, UnixMillis(0)), Duration::from_secs(seconds));
+        }
     }
 
     /// At such rates the rounds grow slowly, and the first long one may postpone all its keys.
