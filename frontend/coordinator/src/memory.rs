@@ -58,6 +58,7 @@ struct State {
     loses_answer: bool,
     refusal: Option<CommitError>,
     damaged: Vec<Key>,
+    fails_reads: bool,
     /// How many more writes, commits and flushes succeed, or `None` for no limit.
     writes_left: Option<usize>,
     /// Uncertain writes, which take effect when they are settled, each with the time that this takes.
@@ -134,6 +135,11 @@ impl MemoryEngine {
         self.state.lock().damaged.push(key);
     }
 
+    /// Makes all later reads of single keys fail. Listings and writes go on.
+    pub fn fail_reads(&self) {
+        self.state.lock().fails_reads = true;
+    }
+
     pub fn lose_next_commit_answer(&self) {
         self.state.lock().loses_answer = true;
     }
@@ -160,6 +166,9 @@ impl MemoryEngine {
     fn read(&self, op: ReadOp) {
         if let Some(failure) = self.failure.lock().clone() {
             return (op.done)(Err(failure));
+        }
+        if self.state.lock().fails_reads {
+            return (op.done)(Err(OpError::ReadUnavailable));
         }
         let now = self.now();
         let found = self.state.lock().live(&op.key, now).cloned();

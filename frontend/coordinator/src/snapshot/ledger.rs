@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tercet_common::{Database, Key, PartitionId, Partitions, Row};
+use tercet_common::{Database, Key, ListedKey, PartitionId, Partitions, Row};
 
 use super::{SnapshotError, media_types};
 use crate::RowId;
@@ -122,6 +122,17 @@ impl Ledger {
         }
     }
 
+    /// Returns those of the listed keys that have not been written since the snapshot's moment. [`Self::page`] drops
+    /// the live rows of all others, because a key stays marked as overwritten until its page is made.
+    pub(super) fn not_overwritten(&self, listed: &[ListedKey]) -> Vec<Key> {
+        let keys = listed.iter().map(|listed| &listed.key);
+        keys.filter(|key| !self.is_overwritten(key)).cloned().collect()
+    }
+
+    fn is_overwritten(&self, key: &Key) -> bool {
+        !self.overwritten.is_empty() && self.overwritten.contains(&place_of(&self.numbering, key))
+    }
+
     pub(super) fn abort(&mut self, reason: &'static str) {
         *self = Self { unread: Err(SnapshotError::Gone(reason)), ..Self::new(Vec::new()) };
     }
@@ -135,9 +146,7 @@ impl Ledger {
         next: Option<Place>,
     ) -> Result<Page, SnapshotError> {
         self.unread()?;
-        if !self.overwritten.is_empty() {
-            rows.retain(|row| !self.overwritten.contains(&place_of(&self.numbering, &row.key)));
-        }
+        rows.retain(|row| !self.is_overwritten(&row.key));
         rows.append(&mut self.saved);
         self.saved_bytes = 0;
         self.overwritten = next.map(|next| self.overwritten.split_off(&next)).unwrap_or_default();

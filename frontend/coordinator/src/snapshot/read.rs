@@ -22,6 +22,9 @@ const PAGE_BYTES: usize = 32 * 1024 * 1024;
 const READS_AT_ONCE: usize = 128;
 /// A scan that brings fewer values than this saves too few reads to be continued.
 const SCANNED_ROWS_MIN: usize = 64;
+/// About this many rows can be scanned for the cost of reading one key. A scan brings every row of its range, so it
+/// does not pay if fewer of them are wanted.
+const ROWS_SCANNED_PER_READ: usize = 3;
 
 impl Coordinator {
     /// Opens a snapshot. Returns its id, its moment, and the partitions that it covers.
@@ -51,7 +54,7 @@ impl Coordinator {
         from: Place,
     ) -> Result<(Vec<Arc<Row>>, Option<Place>), OpError> {
         loop {
-            let read = live_rows(self, from).await?;
+            let read = live_rows(self, snapshot, from).await?;
             if snapshot.fence.lock().as_ref().is_none_or(|has_held| has_held()) {
                 return Ok(read);
             }
@@ -123,13 +126,21 @@ impl Coordinator {
 
 /// Live rows from a place on, and where the following ones start. Each value is one that a
 /// linearizable read has returned, or would have.
+///
+/// Keys that were written after the cut are left out, since the ledger would drop their values. Reading those would
+/// make a snapshot chase a bulk load, which adds keys about as fast as they can be read.
 async fn live_rows(
     coordinator: &Coordinator,
+    snapshot: &Snapshot,
     (database, from): Place,
 ) -> Result<(Vec<Arc<Row>>, Option<Place>), OpError> {
     let listed = coordinator.keys(from, PAGE_KEYS, KeyFilter { database, ..KeyFilter::default() }).await?;
-    let mut scanned = scan_values(coordinator, database, &listed.keys).await;
-    let reads = stream::iter(listed.keys).map(|ListedKey { key, .. }| {
+    let unchanged = snapshot.ledger.lock().not_overwritten(&listed.keys);
+    let mut scanned = match unchanged.len() * ROWS_SCANNED_PER_READ >= listed.keys.len() {
+        true => scan_values(coordinator, database, &listed.keys).await,
+        false => HashMap::new(),
+    };
+    let reads = stream::iter(unchanged).map(|key| {
         let scanned = scanned.remove(&key);
         async move {
             match scanned {

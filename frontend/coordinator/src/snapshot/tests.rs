@@ -68,6 +68,20 @@ async fn overlapping_snapshots_each_show_their_own_moment() {
     }
 }
 
+#[tokio::test]
+async fn keys_that_were_written_after_the_cut_are_not_read() {
+    let (engine, value) = (MemoryEngine::new(), |text| Content::string(text, None));
+    let coordinator = Coordinator::new(engine.clone());
+    coordinator.set(key(0), value("old")).await.unwrap();
+    let (id, ..) = coordinator.begin_snapshot().await.unwrap();
+    for number in 0..100 {
+        coordinator.set(key(16 * number), value("new")).await.unwrap();
+    }
+    engine.fail_reads();
+    let page = coordinator.snapshot_page(&id, 0).await.unwrap();
+    assert_eq!(Vec::from_iter(page.rows.iter().map(|row| data_of(row))), ["old"]);
+}
+
 fn earlier() -> super::Scope {
     super::Scope::All { incarnation: "earlier".to_owned() }
 }
