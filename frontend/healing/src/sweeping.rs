@@ -13,7 +13,7 @@
 use std::time::Duration;
 
 use tercet_common::message::EXPIRED_ROWS_MAX;
-use tercet_common::{Row, UnixMillis};
+use tercet_common::{PartitionId, Row, UnixMillis};
 
 use super::expired::Clocks;
 
@@ -76,28 +76,36 @@ impl Triage {
 }
 
 /// The time by which the expired versions of one page are overdue. It is zero if they are too few to be a backlog.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct PageLag {
     /// The lag of the page's median version.
     whole: Duration,
-    /// The greater of `whole` and the lag of any partition with [`CROWDED_KEYS`] listed versions. A listing cuts such
-    /// a partition short, so it may be the smaller part of a page however many keys it has.
-    pub highest: Duration,
+    /// The lag of each partition with [`CROWDED_KEYS`] listed versions. A listing cuts such a partition short, so it
+    /// may be the smaller part of a page however many keys it has.
+    crowded: Vec<(PartitionId, Duration)>,
 }
 
 impl PageLag {
     /// Returns the part of the lag that exceeds `allowed`.
     #[must_use]
-    pub fn beyond(self, allowed: Duration) -> Self {
-        Self { whole: self.whole.saturating_sub(allowed), highest: self.highest.saturating_sub(allowed) }
+    pub fn beyond(mut self, allowed: Duration) -> Self {
+        let lags = self.crowded.iter_mut().map(|(_, lag)| lag).chain([&mut self.whole]);
+        lags.for_each(|lag| *lag = lag.saturating_sub(allowed));
+        self
     }
 
-    /// Returns the lag that more effort could cure, once `deleted` of the page's `attempted` deletions have succeeded.
-    /// Effort does not help against errors or renewed keys, so a lag that those could explain is left out. Returns
-    /// `None` if they could explain all of it.
-    pub fn curable(self, attempted: usize, deleted: usize) -> Option<Duration> {
-        let could_be_one_partition = attempted.saturating_sub(deleted) >= CROWDED_KEYS / 2;
-        (deleted >= attempted / 2).then_some(if could_be_one_partition { self.whole } else { self.highest })
+    /// The greatest lag of the whole page or of a crowded partition.
+    pub fn highest(&self) -> Duration {
+        self.crowded.iter().map(|(_, lag)| *lag).fold(self.whole, Duration::max)
+    }
+
+    /// Returns the lag that more effort could cure, after `attempted` deletions. `survivors` has the partition of each
+    /// key that was not deleted, because of an error or a renewal. Effort does not help against those, so a lag that
+    /// they could explain is left out. Returns `None` if they could explain all of it.
+    pub fn curable(mut self, attempted: usize, survivors: &[PartitionId]) -> Option<Duration> {
+        let survivors_in = |partition| survivors.iter().filter(|other| **other == partition).count();
+        self.crowded.retain(|(partition, _)| survivors_in(*partition) < CROWDED_KEYS / 2);
+        (survivors.len() <= attempted / 2).then(|| self.highest())
     }
 }
 
@@ -128,8 +136,8 @@ impl Urgency {
             Self::Patient => median_wait(rows, now).saturating_sub(PATIENT_ROUND_MAX),
         };
         let full = rows.chunk_by(is_same_partition).filter(|rows| rows.len() >= CROWDED_KEYS);
-        let whole = overdue(rows);
-        PageLag { whole, highest: full.map(overdue).fold(whole, Duration::max) }
+        let crowded = full.map(|rows| (rows[0].key.partition(), overdue(rows))).collect();
+        PageLag { whole: overdue(rows), crowded }
     }
 
     /// Returns the time over which a sweeper without a lag spreads the deletions of a page, which covers `partitions` of
@@ -259,7 +267,7 @@ mod tests {
                 swept.collected += collected;
                 swept.tombstones += triage.singles.len();
                 swept.longest_wait = swept.longest_wait.max(Duration::from_millis((now - oldest.0) as u64));
-                swept.highest_lag = swept.highest_lag.max(urgency.lag(expired, UnixMillis(now)).highest);
+                swept.highest_lag = swept.highest_lag.max(urgency.lag(expired, UnixMillis(now)).highest());
             }
             table.drain(..collected + triage.singles.len());
             now += 1_000 + pause.as_millis() as i64;
@@ -339,17 +347,21 @@ mod tests {
         assert!(!is_same_partition(&young, &row(0)));
         for (old_keys, seconds) in [(CROWDED_KEYS, 100), (CROWDED_KEYS - 1, 1)] {
             let rows = [vec![row(-100_000); old_keys], vec![young.clone(); 4 * CROWDED_KEYS]].concat();
-            assert_eq!(Urgency::Timely.lag(&rows, UnixMillis(0)).highest, Duration::from_secs(seconds));
+            assert_eq!(Urgency::Timely.lag(&rows, UnixMillis(0)).highest(), Duration::from_secs(seconds));
         }
     }
 
     #[test]
-    fn a_lag_that_failed_deletions_could_explain_is_not_reported() {
-        let lag = PageLag { whole: Duration::from_secs(1), highest: Duration::from_secs(100) };
-        let attempted = 5 * CROWDED_KEYS;
-        let reported = [0, 10, CROWDED_KEYS, 3 * CROWDED_KEYS]
-            .map(|failed| lag.curable(attempted, attempted - failed).map(|lag| lag.as_secs()));
-        assert_eq!(reported, [Some(100), Some(100), Some(1), None]);
+    fn a_lag_is_not_reported_if_the_keys_that_survived_could_explain_it() {
+        let [crowded, other] = [1, 2].map(|id| PartitionId::new(id).unwrap());
+        let lag =
+            PageLag { whole: Duration::from_secs(1), crowded: vec![(crowded, Duration::from_secs(100))] };
+        let reported = |partition, survivors| {
+            lag.clone().curable(5 * CROWDED_KEYS, &vec![partition; survivors]).map(|lag| lag.as_secs())
+        };
+        let survivors = [0, 10, CROWDED_KEYS, 3 * CROWDED_KEYS];
+        assert_eq!(survivors.map(|count| reported(crowded, count)), [Some(100), Some(100), Some(1), None]);
+        assert_eq!(survivors.map(|count| reported(other, count)), [Some(100), Some(100), Some(100), None]);
     }
 
     /// At such rates the rounds grow slowly, and the first long one may postpone all its keys.
@@ -390,7 +402,7 @@ mod tests {
             [(500, 0, (128, 2)), (500, 8, (512, 8)), (500, 86_400, (1_024, 16)), (50, 86_400, (128, 2))]
         {
             let rows = [vec![row(-1_000 * age_seconds); keys], vec![row(-1_000_000); 10]].concat();
-            let lag = Urgency::Timely.lag(&rows, UnixMillis(0)).highest;
+            let lag = Urgency::Timely.lag(&rows, UnixMillis(0)).highest();
             assert_eq!(
                 (puts_at_once(lag), Urgency::Timely.collections_at_once(lag)),
                 expected,

@@ -7,11 +7,12 @@
 //! Where many keys of a partition have expired long ago, their versions are [collected](tercet_healing::expired) without
 //! tombstones. [`tercet_healing::sweeping`] decides which keys go that way, and the schedule that their rounds follow.
 
+use std::future::ready;
 use std::time::{Duration, Instant};
 
 use futures_util::future::{OptionFuture, join};
-use futures_util::{StreamExt, stream};
-use tercet_common::{Database, Databases, Key, Row, RowId, UnixMillis, time};
+use futures_util::{FutureExt, StreamExt, stream};
+use tercet_common::{Database, Databases, Key, PartitionId, Row, RowId, UnixMillis, time};
 use tercet_coordinator::api::ReadLevel;
 use tercet_coordinator::{Coordinator, OpError};
 use tercet_healing::Peers;
@@ -109,7 +110,7 @@ impl Sweeper<'_> {
         let lag = if was_patient { Urgency::Patient } else { Urgency::Timely }.lag(&agreed, now);
         let lag = lag.beyond(cluster.config.sweep_interval);
         let triage = urgency.triage(&agreed, Clocks { now, spread: CLOCK_SPREAD });
-        let time = match lag.highest.is_zero() && !self.backlog.calls_for_hurry() {
+        let time = match lag.highest().is_zero() && !self.backlog.calls_for_hurry() {
             true => urgency.page_time(&triage, partitions, cluster.partitions.count()),
             false => Duration::ZERO,
         };
@@ -148,13 +149,12 @@ impl Sweeper<'_> {
     /// Deletes the keys of a page that have really expired. Those that fail or are postponed are found again in the next
     /// round.
     async fn delete(&mut self, Plan { urgency, triage, disputed, lag, time }: Plan) {
-        let (attempted, is_crowded) = (triage.deletions() + disputed.len(), triage.is_crowded());
-        if attempted == 0 {
+        let (attempted, is_crowded) = (triage.deletions(), triage.is_crowded());
+        if attempted == 0 && disputed.is_empty() {
             return;
         }
         let Triage { batches, mut singles, .. } = triage;
-        let (deleted_before, highest_lag) =
-            (self.cluster.expired_keys(), self.backlog.lag().max(lag.highest));
+        let highest_lag = self.backlog.lag().max(lag.highest());
         if !batches.is_empty() {
             singles.extend(self.collect(batches, time, urgency.collections_at_once(highest_lag)).await);
         }
@@ -162,12 +162,15 @@ impl Sweeper<'_> {
         // A read of all replicas repairs one that has missed the deletion.
         let is_whole = disputed.is_empty() || self.coordinator.status().partitions.under_replicated == 0;
         let repairing = if is_whole { ReadLevel::All } else { ReadLevel::Quorum };
-        let mut keys = Vec::from_iter(singles.into_iter().map(|row| (row.key, ReadLevel::Quorum)));
-        keys.extend(disputed.into_iter().map(|key| (key, repairing)));
         let at_once = puts_at_once(highest_lag);
-        stream::iter(keys).for_each_concurrent(at_once, |(key, level)| self.expire(key, level)).await;
+        let deletions = stream::iter(singles).map(|row| self.expire(row.key, ReadLevel::Quorum));
+        let survivors: Vec<_> = deletions.buffer_unordered(at_once).filter_map(ready).collect().await;
+        // The lag does not cover the disputed keys, so their outcomes say nothing about it.
+        stream::iter(disputed)
+            .for_each_concurrent(at_once, |key| self.expire(key, repairing).map(drop))
+            .await;
 
-        if let Some(lag) = lag.curable(attempted, (self.cluster.expired_keys() - deleted_before) as usize) {
+        if let Some(lag) = lag.curable(attempted, &survivors) {
             self.backlog.note_page(lag, is_crowded);
             self.report_lag();
         }
@@ -206,8 +209,11 @@ impl Sweeper<'_> {
         rows
     }
 
-    /// Has the owner delete a key if it has expired.
-    async fn expire(&self, key: Key, level: ReadLevel) {
-        _ = self.cluster.on_core(key, |core, key, done| core.expire(key, level, done)).await;
+    /// Has the owner delete a key if it has expired. Returns the key's partition if the key has survived, because it
+    /// was renewed or the deletion has failed.
+    async fn expire(&self, key: Key, level: ReadLevel) -> Option<PartitionId> {
+        let partition = key.partition();
+        let found = self.cluster.on_core(key, |core, key, done| core.expire(key, level, done)).await;
+        (!matches!(found, Ok(None))).then_some(partition)
     }
 }
