@@ -34,7 +34,7 @@ use crate::healing::ShardHealing;
 const TUNING: Tuning = Tuning {
     at_once: 16,
     at_once_per_worker: 8,
-    at_once_beside_clients: 6,
+    at_once_beside_clients: 3,
     // At this rate, all partitions are compared within an hour.
     routine_every: Duration::from_millis(3_500),
     first_routine: super::HEAD_START,
@@ -103,7 +103,7 @@ fn tuning_of(partitions: Partitions) -> Tuning {
     let shards = (f64::from(PARTITIONS) / partitions.count() as f64).round() as usize;
     Tuning {
         at_once_per_worker: TUNING.at_once_per_worker.div_ceil(shards),
-        at_once_beside_clients: TUNING.at_once_beside_clients.div_ceil(shards),
+        at_once_beside_clients: TUNING.at_once_beside_clients.div_ceil(shards).max(2),
         routine_every: TUNING.routine_every * shards as u32,
         ..TUNING
     }

@@ -1,0 +1,389 @@
+//! Tests of the order, the limits and the retries of healing tasks.
+
+use super::*;
+
+const TUNING: Tuning = Tuning {
+    at_once: 8,
+    at_once_per_worker: 4,
+    at_once_beside_clients: 2,
+    routine_every: Duration::from_secs(10),
+    first_routine: Duration::ZERO,
+    retry_after: Duration::from_millis(250),
+    retry_after_max: Duration::from_secs(15),
+};
+
+fn at(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
+
+fn p(n: u16) -> PartitionId {
+    PartitionId::new(n).unwrap()
+}
+
+/// Returns a schedule with ten partitions on workers 0, 1 and 2, in which no routine comparison is due for a
+/// long time.
+fn schedule() -> Schedule {
+    let mut schedule = Schedule::new(TUNING, 0);
+    (0..10).for_each(|n| schedule.place(p(n), vec![0, 1, 2], &[]));
+    schedule.next_routine = at(1_000_000);
+    schedule
+}
+
+fn works(schedule: &mut Schedule, now: Duration) -> Vec<Work> {
+    std::iter::from_fn(|| schedule.next(now, |_| true)).map(|task| task.work).collect()
+}
+
+#[test]
+fn the_most_urgent_kind_goes_first() {
+    let mut schedule = schedule();
+    schedule.place(p(5), vec![0, 1, 2, 3], &[3]);
+    schedule.collect(p(1), at(0));
+    schedule.delta();
+    schedule.touched(p(2));
+    schedule.copy(p(5), 3);
+    let expected = [
+        Work::Copy { partition: p(5), joining: 3 },
+        Work::Compare { partition: p(2) },
+        Work::Delta,
+        Work::Collect { partition: p(1) },
+    ];
+    assert_eq!(works(&mut schedule, at(0)), expected);
+}
+
+#[test]
+fn no_worker_has_more_than_its_share_and_none_waits_for_another() {
+    let mut schedule = schedule();
+    schedule.place(p(20), vec![4, 5, 6], &[]);
+    (0..10).for_each(|n| schedule.touched(p(n)));
+    schedule.touched(p(20));
+    let begun = works(&mut schedule, at(0));
+    assert_eq!(begun.len(), 5);
+    assert_eq!(begun[4], Work::Compare { partition: p(20) });
+}
+
+#[test]
+fn copies_of_partitions_that_lack_a_replica_may_take_more_than_others() {
+    let begun = |alive: fn(WorkerIx) -> bool| {
+        let mut schedule = schedule();
+        for n in 0..40 {
+            schedule.place(p(n), vec![0, 1, 2, 3], &[3]);
+            schedule.copy(p(n), 3);
+        }
+        std::iter::from_fn(|| schedule.next(at(0), alive)).count()
+    };
+    let share = TUNING.at_once_per_worker;
+    assert_eq!(begun(|_| true), share / PLANNED);
+    assert_eq!(begun(|worker| worker != 0), URGENT * share);
+}
+
+#[test]
+fn urgent_copies_and_comparisons_yield_to_clients_and_speed_up_when_those_leave() {
+    for are_copies in [true, false] {
+        let mut schedule = schedule();
+        for n in 0..10 {
+            if are_copies {
+                schedule.place(p(n), vec![1, 2, 3, 9], &[3]);
+                schedule.copy(p(n), 3);
+            } else {
+                schedule.touched(p(n));
+            }
+        }
+        let mut begun = |has_clients| {
+            schedule.set_has_clients(has_clients);
+            std::iter::from_fn(|| schedule.next(at(0), |worker| worker != 9)).count()
+        };
+        assert_eq!([begun(true), begun(false)], if are_copies { [4, 4] } else { [2, 2] });
+    }
+}
+
+#[test]
+fn collections_do_not_yield_to_clients_and_keep_no_copy_waiting() {
+    for is_urgent in [true, false] {
+        let mut schedule = schedule();
+        schedule.set_has_clients(true);
+        (0..9).for_each(|n| schedule.collect(p(n), at(0)));
+        assert_eq!(works(&mut schedule, at(0)).len(), TUNING.at_once_per_worker);
+        schedule.place(p(9), vec![0, 1, 2, 3], &[3]);
+        schedule.copy(p(9), 3);
+        let next = schedule.next(at(0), |worker| worker != 0 || !is_urgent);
+        assert_eq!(next.unwrap().kind, Kind::Copy);
+    }
+}
+
+#[test]
+fn comparisons_leave_room_for_an_urgent_copy_with_and_without_clients() {
+    for has_clients in [true, false] {
+        let mut schedule = schedule();
+        schedule.set_has_clients(has_clients);
+        (0..9).for_each(|n| schedule.touched(p(n)));
+        assert!(!works(&mut schedule, at(0)).is_empty());
+        schedule.place(p(9), vec![0, 1, 3, 9], &[3]);
+        schedule.copy(p(9), 3);
+        assert_eq!(schedule.next(at(0), |worker| worker != 9).unwrap().kind, Kind::Copy);
+    }
+}
+
+#[test]
+fn planned_copies_leave_room_for_a_repair_of_damage_with_and_without_clients() {
+    for has_clients in [true, false] {
+        let mut schedule = schedule();
+        schedule.set_has_clients(has_clients);
+        for n in 0..9 {
+            schedule.place(p(n), vec![0, 1, 2, 3], &[3]);
+            schedule.copy(p(n), 3);
+        }
+        assert!(!works(&mut schedule, at(0)).is_empty());
+        schedule.damaged(p(9), at(0));
+        assert_eq!(schedule.next(at(0), |_| true).unwrap().kind, Kind::Damage);
+    }
+}
+
+#[test]
+fn a_collection_begins_while_urgent_copies_have_reached_their_overall_limit() {
+    let mut schedule = schedule();
+    let limit = URGENT * TUNING.at_once;
+    for n in 0..=limit as u16 {
+        schedule.place(p(n), vec![9, 10 + n], &[10 + n]);
+        schedule.copy(p(n), 10 + n);
+    }
+    assert_eq!(std::iter::from_fn(|| schedule.next(at(0), |worker| worker != 9)).count(), limit);
+    schedule.place(p(100), vec![0, 1, 2], &[]);
+    schedule.collect(p(100), at(0));
+    assert_eq!(schedule.next(at(0), |worker| worker != 9).unwrap().kind, Kind::Collect);
+}
+
+#[test]
+fn comparisons_after_a_restart_pause_longer_beside_clients() {
+    for (has_clients, resumes_at) in [(false, 50), (true, 330)] {
+        let mut schedule = schedule();
+        schedule.set_has_clients(has_clients);
+        schedule.started(0);
+        let task = schedule.next(at(0), |_| true).unwrap();
+        schedule.ended(task, Ended::Done, at(10));
+        assert_eq!(schedule.next(at(resumes_at - 1), |_| true), None);
+        assert_eq!(schedule.next(at(resumes_at), |_| true).unwrap().kind, Kind::Routine);
+    }
+}
+
+#[test]
+fn a_partition_has_one_task_at_a_time_and_can_be_touched_meanwhile() {
+    let mut schedule = schedule();
+    schedule.touched(p(1));
+    let task = schedule.next(at(0), |_| true).unwrap();
+    schedule.touched(p(1));
+    schedule.collect(p(1), at(0));
+    assert_eq!(schedule.next(at(0), |_| true), None);
+    schedule.ended(task, Ended::Done, at(5));
+    assert_eq!(schedule.next(at(5), |_| true).unwrap().kind, Kind::Touched);
+}
+
+#[test]
+fn collections_take_turns_whatever_their_partitions() {
+    let mut schedule = schedule();
+    [7, 2, 5].into_iter().zip(0..).for_each(|(n, now)| schedule.collect(p(n), at(now)));
+    assert_eq!(works(&mut schedule, at(9)), [7, 2, 5].map(|n| Work::Collect { partition: p(n) }));
+}
+
+#[test]
+fn one_delta_sync_runs_at_a_time_and_a_failed_one_waits() {
+    let mut schedule = schedule();
+    schedule.delta();
+    let task = schedule.next(at(0), |_| true).unwrap();
+    // It stays due until it is done.
+    schedule.delta();
+    assert_eq!(schedule.next(at(0), |_| true), None);
+    schedule.ended(task, Ended::Failed, at(10));
+    schedule.delta();
+    assert_eq!(schedule.next(at(10), |_| true), None);
+    let again = schedule.next(at(260), |_| true).unwrap();
+    schedule.ended(again, Ended::Done, at(270));
+    assert_eq!(schedule.next(at(270), |_| true), None);
+}
+
+#[test]
+fn failures_wait_longer_each_time() {
+    let mut schedule = schedule();
+    schedule.touched(p(1));
+    let (mut now, mut waits) = (at(0), Vec::new());
+    for _ in 0..8 {
+        let task = schedule.next(now, |_| true).unwrap();
+        schedule.ended(task, Ended::Failed, now);
+        let not_before = schedule.waiting[&(Kind::Touched, Work::Compare { partition: p(1) })].not_before;
+        assert_eq!(schedule.next(not_before - at(1), |_| true), None);
+        waits.push((not_before - now).as_millis());
+        now = not_before;
+    }
+    assert_eq!(waits, [250, 500, 1_000, 2_000, 4_000, 8_000, 15_000, 15_000]);
+}
+
+#[test]
+fn an_unsettled_partition_is_compared_again_after_a_pause() {
+    let mut schedule = schedule();
+    schedule.unsettled(p(1), at(0));
+    schedule.unsettled(p(1), at(100));
+    schedule.touched(p(2));
+    let next =
+        |schedule: &mut Schedule, now| schedule.next(now, |_| true).and_then(|task| task.work.partition());
+    assert_eq!(next(&mut schedule, at(0)), Some(p(2)));
+    assert_eq!(next(&mut schedule, at(249)), None);
+    assert_eq!(next(&mut schedule, at(250)), Some(p(1)));
+}
+
+#[test]
+fn work_waits_for_workers_but_a_copy_does_not_wait_for_the_dead() {
+    let mut schedule = schedule();
+    schedule.touched(p(1));
+    schedule.place(p(5), vec![0, 1, 2, 3], &[3]);
+    schedule.copy(p(5), 3);
+    let without_2 = |worker| worker != 2;
+    assert_eq!(schedule.next(at(0), without_2).unwrap().kind, Kind::Copy);
+    assert_eq!(schedule.next(at(0), without_2), None);
+}
+
+#[test]
+fn a_partition_in_a_ring_change_gets_only_copy_tasks() {
+    let mut schedule = schedule();
+    schedule.touched(p(5));
+    schedule.place(p(5), vec![0, 1, 2, 3], &[3]);
+    schedule.copy(p(5), 3);
+    assert_eq!(works(&mut schedule, at(0)), [Work::Copy { partition: p(5), joining: 3 }]);
+    let mut other = self::schedule();
+    other.place(p(5), vec![0, 1, 2, 3], &[3]);
+    other.copy(p(5), 3);
+    other.place(p(5), vec![0, 1, 2], &[]);
+    assert_eq!(works(&mut other, at(0)), []);
+}
+
+/// Runs `count` routine comparisons of ten milliseconds each, and returns the partition and the start time of
+/// each.
+fn routines(schedule: &mut Schedule, from: Duration, count: usize) -> Vec<(u16, Duration)> {
+    let mut now = from;
+    let mut routine = |_| loop {
+        if let Some(task) = schedule.next(now, |_| true) {
+            assert_eq!((task.kind, schedule.next(now, |_| true)), (Kind::Routine, None), "one at a time");
+            let begun = (task.work.partition().unwrap().get(), now);
+            now += at(10);
+            schedule.ended(task, Ended::Done, now);
+            return begun;
+        }
+        now += at(1);
+    };
+    (0..count).map(&mut routine).collect()
+}
+
+#[test]
+fn routine_comparisons_cycle_at_their_normal_rate_after_the_first_pass() {
+    let mut schedule = schedule();
+    schedule.next_routine = at(0);
+    let first = routines(&mut schedule, at(0), 10);
+    assert!(first.windows(2).all(|pair| pair[1].1 - pair[0].1 == at(50)), "a fifth of the time");
+    let then = routines(&mut schedule, at(1_000), 20);
+    assert!(then.windows(2).all(|pair| pair[1].1 - pair[0].1 == TUNING.routine_every));
+    let partitions =
+        |routines: &[(u16, Duration)]| routines.iter().map(|routine| routine.0).collect::<Vec<_>>();
+    assert_eq!(partitions(&first), partitions(&then[..10]));
+    assert_eq!(partitions(&first), partitions(&then[10..]));
+    let last = then[19].1 + at(10);
+    assert_eq!(schedule.backlog(last).oldest_compare, Some(9 * TUNING.routine_every));
+}
+
+/// Comparing all partitions of a restarted worker at once would cost clients about half their throughput.
+#[test]
+fn a_restarted_workers_partitions_come_first_in_the_routine_comparison() {
+    let mut schedule = schedule();
+    schedule.place(p(20), vec![4, 5, 6], &[]);
+    schedule.next_routine = at(0);
+    routines(&mut schedule, at(0), 11);
+    schedule.started(4);
+    assert_eq!((schedule.backlog(at(1_000)).uncompared, schedule.backlog(at(1_000)).touched), (1, 0));
+    let next = routines(&mut schedule, at(1_000), 2);
+    assert_eq!(next[0], (20, at(1_000)));
+    assert_eq!(next[1], (0, at(1_050)));
+}
+
+/// The tombstones of earlier frontends are collected only after a comparison, so no partition may be left out.
+#[test]
+fn the_routine_comparison_comes_to_every_partition_although_workers_keep_restarting() {
+    let mut schedule = schedule();
+    schedule.routine_from = 7;
+    let mut compared = Vec::new();
+    for round in 0..5 {
+        schedule.started(1);
+        compared.extend(routines(&mut schedule, at(1_000 * round), 2).iter().map(|routine| routine.0));
+    }
+    assert_eq!(compared, [7, 8, 9, 0, 1, 2, 3, 4, 5, 6]);
+}
+
+#[test]
+fn a_comparison_that_began_before_a_replica_started_does_not_count() {
+    let mut schedule = schedule();
+    schedule.touched(p(1));
+    let early = schedule.next(at(0), |_| true).unwrap();
+    schedule.started(2);
+    schedule.ended(early, Ended::Done, at(10));
+    assert_eq!(schedule.compared(p(1)), None);
+    schedule.touched(p(1));
+    let late = schedule.next(at(10), |_| true).unwrap();
+    schedule.ended(late, Ended::Done, at(20));
+    assert_eq!(schedule.compared(p(1)), Some(at(20)));
+}
+
+#[test]
+fn a_routine_comparison_that_fails_does_not_keep_the_turn() {
+    let mut schedule = schedule();
+    schedule.next_routine = at(0);
+    let first = schedule.next(at(0), |_| true).unwrap();
+    let work = first.work;
+    schedule.ended(first, Ended::Failed, at(10));
+    let second = schedule.next(at(50), |_| true).unwrap();
+    assert_ne!(second.work, work);
+    schedule.ended(second, Ended::Done, at(60));
+    let again = schedule.next(at(260), |_| true).unwrap();
+    assert_eq!((again.kind, again.work), (Kind::Touched, work));
+}
+
+#[test]
+fn a_worker_that_was_away_touches_all_its_partitions() {
+    let mut schedule = schedule();
+    schedule.place(p(20), vec![4, 5, 6], &[]);
+    schedule.touched_worker(1);
+    let backlog = schedule.backlog(at(0));
+    assert_eq!((backlog.touched, backlog.uncompared, backlog.oldest_compare), (10, 11, None));
+    assert_eq!(schedule.pending(p(3)).collect::<Vec<_>>(), [Kind::Touched]);
+    assert_eq!(schedule.pending(p(20)).count(), 0);
+}
+
+#[test]
+fn damage_that_stays_is_scrubbed_ever_less_often() {
+    let (mut schedule, mut began) = (schedule(), Vec::new());
+    for now in (0..900).map(Duration::from_secs) {
+        schedule.damaged(p(1), now);
+        if let Some(task) = schedule.next(now, |_| true) {
+            began.push(now.as_secs());
+            schedule.damaged(p(1), now);
+            schedule.scrubbed(p(1), true, now);
+            schedule.ended(task, Ended::Done, now);
+        }
+    }
+    assert_eq!(began, [0, 4, 12, 28, 60, 124, 252, 508, 808]);
+}
+
+#[test]
+fn a_stale_heartbeat_does_not_repeat_a_repair() {
+    let mut schedule = schedule();
+    schedule.scrubbed(p(1), false, at(5_000));
+    schedule.damaged(p(1), at(5_100));
+    assert_eq!(works(&mut schedule, at(9_000)), []);
+    schedule.damaged(p(1), at(7_100));
+    assert_eq!(works(&mut schedule, at(9_000)), [Work::Scrub { partition: p(1) }]);
+}
+
+#[test]
+fn the_oldest_scrubs_go_first_and_leave_the_workers_to_repairs() {
+    let mut schedule = schedule();
+    let scrubs = |numbers: [u16; 4]| numbers.map(|n| Work::Scrub { partition: p(n) });
+    (0..10).for_each(|n| schedule.scrub(p(n), at(10 - u64::from(n))));
+    assert_eq!(works(&mut schedule, at(10)), scrubs([9, 8, 7, 6]));
+    (0..10).for_each(|n| schedule.damaged(p(n), at(10)));
+    assert_eq!(works(&mut schedule, at(10)), scrubs([0, 1, 2, 3]));
+}
