@@ -23,7 +23,10 @@ const PACED_RATE: f64 = 2_000.0;
 /// A system counts as idle once it uses fewer cores than this for [`IDLE_SPAN`].
 const IDLE_CORES: f64 = 0.15;
 const IDLE_SPAN: Duration = Duration::from_secs(3);
-const IDLE_DEADLINE: Duration = Duration::from_secs(120);
+/// The longest wait for a system to become idle after a load. Tercet finishes some work slowly on purpose: it
+/// compares each partition once after a start, and collects the last tombstones of four partitions a second. The
+/// latter alone takes over four minutes if every partition has some.
+const IDLE_DEADLINE: Duration = Duration::from_secs(360);
 /// The longest wait for a system to become idle before a measurement.
 const SETTLE_DEADLINE: Duration = Duration::from_secs(30);
 const RATE: &str = "1/s";
