@@ -23,8 +23,9 @@ const COPIES: f64 = 3.0;
 /// The rates with a warm cache have these names and percentages of GETs.
 const MIXES: [(&str, u8); 2] = [("warm 95 % GET", 95), ("warm half SET", 50)];
 const MIX_SPAN: Span = Span { warm_up: Duration::from_secs(1), lasting: Duration::from_secs(20) };
-/// DBSIZE is sent this often, and the median time counts.
-const COUNTS: usize = 5;
+/// DBSIZE is sent this often, and the median time counts. A call takes only milliseconds, so the median of a few calls
+/// would mostly show what else the machine did at that moment.
+const COUNTS: usize = 501;
 /// The length of the step in which steady clients run beside no event.
 const QUIET: Duration = Duration::from_secs(10);
 /// Steady clients run this long before an event, so that they are connected.
