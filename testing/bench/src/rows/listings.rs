@@ -6,21 +6,24 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
-use tercet_harness::wait;
+use anyhow::Context;
 
+use super::search::wait_for_count;
 use super::{Bench, Report, WORKERS, upkeep};
 use crate::figure::Target;
+use crate::load::documents::INDEX;
 use crate::load::work::Work;
 use crate::load::{self, Load};
 use crate::systems::tercet::Tercet;
 
 /// The number of hashes that are stored first, before `--scale` is applied.
 const DOCUMENTS: u64 = 100_000;
+/// The number of hashes in each pipeline that stores them.
+const DOCUMENTS_PER_BATCH: u64 = 100;
+/// The number of new keys in each pipeline of the bulk load.
+const KEYS_PER_BATCH: u32 = 200;
 /// How long SCAN and DBSIZE are repeated, and how long the load runs before the first measurement beside it.
 const SPAN: Duration = Duration::from_secs(5);
-const BUILD_DEADLINE: Duration = Duration::from_secs(600);
-const BUILD_POLL: Duration = Duration::from_millis(50);
 /// The names of the requests in `--workloads`, and the units of their rates.
 const REQUESTS: [(&str, &str); 4] =
     [("scan", "keys/s"), ("dbsize", "1/s"), ("index", "keys/s"), ("backup", "keys/s")];
@@ -35,17 +38,20 @@ impl Bench<'_> {
     /// `target` is for the share of its quiet rate that each request keeps beside the load.
     pub(super) async fn listings(&self, target: Target, report: &mut Report) -> anyhow::Result<()> {
         let mut tercet = Tercet::start(self.place, WORKERS).await?;
-        let batches = self.settings.scaled(DOCUMENTS).div_ceil(100);
-        tercet.fill(Work::template("*100 HSET doc:{i} number {i} text {v}", batches)).await?;
-        self.measure_requests(&tercet, batches * 100, QUIET, report).await?;
+        let batches = self.settings.scaled(DOCUMENTS).div_ceil(DOCUMENTS_PER_BATCH);
+        let documents = batches * DOCUMENTS_PER_BATCH;
+        let store = format!("*{DOCUMENTS_PER_BATCH} HSET doc:{{i}} number {{i}} text {{v}}");
+        tercet.fill(Work::template(store.leak(), batches)).await?;
+        self.measure_requests(&tercet, documents, QUIET, report).await?;
 
-        let work = Work { clients: 4, ..Work::template("*200 SET bulk:{u}:{i} {v}", 1) };
+        let bulk = format!("*{KEYS_PER_BATCH} SET bulk:{{u}}:{{i}} {{v}}");
+        let work = Work { clients: 4, ..Work::template(bulk.leak(), 1) };
         let mut load = Load::start(tercet.resp(), work)?;
         tokio::time::sleep(SPAN).await;
         load.section();
-        self.measure_requests(&tercet, batches * 100, LOADED, report).await?;
+        self.measure_requests(&tercet, documents, LOADED, report).await?;
         let sample = load.finish().await?.pop().context("one section was begun")?;
-        report.add("the load", "keys/s", sample.per_second * 200.0);
+        report.add("the load", "keys/s", sample.per_second * f64::from(KEYS_PER_BATCH));
         report.sample("the load", sample);
         for (request, unit) in REQUESTS {
             report.compare(&label(request, LOADED), &label(request, QUIET), unit, Some(target));
@@ -98,17 +104,10 @@ async fn count(at: SocketAddr) -> anyhow::Result<u64> {
 /// Creates an index of the stored hashes, waits until a search finds them all, and drops the index.
 async fn build_index(at: SocketAddr, documents: u64) -> anyhow::Result<()> {
     let mut connection = load::connect(at).await?;
-    let definition = ["documents", "PREFIX", "1", "doc:", "SCHEMA", "number", "NUMERIC"];
+    let definition = [INDEX, "PREFIX", "1", "doc:", "SCHEMA", "number", "NUMERIC"];
     redis::cmd("FT.CREATE").arg(&definition).exec_async(&mut connection).await?;
-    // A search waits for the build, but gets an error if that takes long.
-    wait::until(BUILD_DEADLINE, BUILD_POLL, async || {
-        let query = ["documents", "*", "LIMIT", "0", "0"];
-        let (found,): (u64,) = redis::cmd("FT.SEARCH").arg(&query).query_async(&mut connection).await?;
-        ensure!(found == documents, "the index has {found} of {documents} documents");
-        Ok(())
-    })
-    .await?;
-    Ok(redis::cmd("FT.DROPINDEX").arg("documents").exec_async(&mut connection).await?)
+    wait_for_count(at, "*", documents).await?;
+    Ok(redis::cmd("FT.DROPINDEX").arg(INDEX).exec_async(&mut connection).await?)
 }
 
 /// Makes a backup in this directory, and returns the number of keys in it.

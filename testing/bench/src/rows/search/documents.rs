@@ -116,8 +116,9 @@ pub(super) fn counting(query: &str) -> redis::Cmd {
     search
 }
 
-/// Repeats a search that fails. The first answer must be complete.
-pub(super) async fn wait_for_count(at: SocketAddr, query: &str, count: u64) -> anyhow::Result<()> {
+/// Waits until [`INDEX`] answers a search, and fails unless that first answer has `count` documents. A search waits for
+/// the build of its index, but gets an error if that takes long.
+pub(in crate::rows) async fn wait_for_count(at: SocketAddr, query: &str, count: u64) -> anyhow::Result<()> {
     let search = counting(query);
     let attempt = async || anyhow::Ok(search.query_async(&mut load::connect(at).await?).await?);
     let (found,): (u64,) = until(BUILD_DEADLINE, POLL, attempt).await?;

@@ -6,6 +6,7 @@ mod failover;
 mod index;
 mod vectors;
 
+pub(super) use self::documents::wait_for_count;
 use super::{Bench, Report};
 use crate::figure::{Figure, Target};
 use crate::load::documents::GROUP;
