@@ -11,10 +11,10 @@
 //!                          there are some whose replicas have started since
 //! ```
 //!
-//! More urgent kinds go first. A partition has one task at a time and a worker only a few. While clients are active,
-//! a worker has fewer still, because a command waits behind every message of a task that is ahead of it. Collections
-//! are exempt from that, since they must keep up with those clients' deletions. A failed task is retried with
-//! exponential backoff.
+//! More urgent kinds go first. A partition has one task at a time, and a worker only a few of each [`Group`]. While
+//! clients are active, a worker has fewer still, because a command waits behind every message of a task that is ahead
+//! of it. Collections are exempt from that, since they must keep up with those clients' deletions. A failed task is
+//! retried with exponential backoff.
 
 #[cfg(test)]
 mod tests;
@@ -87,9 +87,23 @@ impl Work {
         }
     }
 
-    fn is_collection(self) -> bool {
-        matches!(self, Self::Collect { .. })
+    fn group(self) -> Group {
+        match self {
+            Self::Copy { .. } => Group::Copies,
+            Self::Collect { .. } => Group::Collections,
+            Self::Compare { .. } | Self::Scrub { .. } | Self::Delta => Group::Others,
+        }
     }
+}
+
+/// A group of tasks that are counted together. The limits on concurrent tasks apply to each group by itself. They
+/// differ between groups, so with a common count, a steady flow of tasks with a higher limit would keep those with a
+/// lower limit waiting for ever.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Group {
+    Copies,
+    Collections,
+    Others,
 }
 
 /// A running task. Pass it to [`Schedule::ended`] when it ends.
@@ -147,13 +161,12 @@ const RESCRUB_AFTER_MAX: Duration = Duration::from_secs(300);
 /// The limits on concurrent healing tasks, and the intervals of routine comparisons and retries.
 #[derive(Clone, Copy, Debug)]
 pub struct Tuning {
-    /// The most tasks that run at once. `at_once_per_worker` is the limit for each worker. [`URGENT`] and
-    /// [`PLANNED`] change it for copies.
+    /// The most tasks of one [`Group`] that run at once. `at_once_per_worker` is the limit for each worker.
+    /// [`URGENT`] and [`PLANNED`] change both for copies.
     pub at_once: usize,
     pub at_once_per_worker: usize,
     /// The limit for each worker while clients are active. It binds copies, comparisons and repairs of damage.
-    /// [`URGENT`] and [`PLANNED`] change it too, so that a less urgent kind of task leaves room for a more urgent
-    /// one. That takes a limit of at least two.
+    /// [`URGENT`] and [`PLANNED`] change it too, so that planned copies leave room for urgent ones.
     pub at_once_beside_clients: usize,
     /// Time between two routine comparisons. Comparing the whole ring takes 1024 times as long.
     pub routine_every: Duration,
@@ -217,7 +230,7 @@ struct Waiting {
     not_before: Duration,
 }
 
-/// The number of running tasks of some kinds, in all and for each worker that has any.
+/// The number of running tasks of one [`Group`], in all and for each worker that has any.
 #[derive(Default)]
 struct Running {
     tasks: usize,
@@ -244,10 +257,8 @@ pub struct Schedule {
     tuning: Tuning,
     places: Vec<Place>,
     waiting: BTreeMap<(Kind, Work), Waiting>,
-    /// The running collections, and all other running tasks. The limits apply to each of the two by itself, so that a
-    /// steady flow of collections cannot keep a more urgent task with a lower limit waiting.
-    collections: Running,
-    others: Running,
+    /// The running tasks, indexed by their [`Group`].
+    running: [Running; 3],
     has_clients: bool,
     syncing: bool,
     /// The number of running tasks of [`Kind::Scrub`].
@@ -266,8 +277,7 @@ impl Schedule {
             tuning,
             places: (0..PARTITIONS).map(|_| Place::default()).collect(),
             waiting: BTreeMap::new(),
-            collections: Running::default(),
-            others: Running::default(),
+            running: Default::default(),
             has_clients: false,
             syncing: false,
             scrubs: 0,
@@ -382,8 +392,9 @@ impl Schedule {
                 (*kind != Kind::Scrub || self.scrubs < SCRUBS_AT_ONCE) && self.may_begin(*work, &usable)
             })
             .peekable();
+        // Within a kind that may never run out of work, the task that has been due for longest goes first.
         let found = startable
-            .next_if(|((kind, _), _)| *kind < Kind::Collect)
+            .next_if(|((kind, _), _)| *kind < Kind::Touched)
             .or_else(|| startable.min_by_key(|((kind, _), waiting)| (*kind, waiting.not_before)));
         let (kind, work, failures) = match found {
             Some((&(kind, work), waiting)) => (kind, work, waiting.failures),
@@ -406,7 +417,7 @@ impl Schedule {
         }
         let workers = self.workers_of(work);
         let Tuning { at_once, at_once_per_worker: each, at_once_beside_clients, .. } = self.tuning;
-        let yields = self.has_clients && !work.is_collection();
+        let yields = self.has_clients && work.group() != Group::Collections;
         let each = if yields { each.min(at_once_beside_clients) } else { each };
         let (at_once, each) = match work {
             Work::Copy { .. } if workers.iter().all(|worker| usable(*worker)) => {
@@ -415,7 +426,7 @@ impl Schedule {
             Work::Copy { .. } => (at_once * URGENT, each * URGENT),
             _ => (at_once, each),
         };
-        let running = if work.is_collection() { &self.collections } else { &self.others };
+        let running = &self.running[work.group() as usize];
         if running.tasks >= at_once {
             return false;
         }
@@ -456,7 +467,7 @@ impl Schedule {
     }
 
     fn running_mut(&mut self, work: Work) -> &mut Running {
-        if work.is_collection() { &mut self.collections } else { &mut self.others }
+        &mut self.running[work.group() as usize]
     }
 
     fn begin(&mut self, kind: Kind, work: Work, failures: u32, now: Duration) -> Task {
@@ -526,7 +537,7 @@ impl Schedule {
             deltas: waiting(Kind::Delta),
             collections: waiting(Kind::Collect),
             scrubs: waiting(Kind::Scrub),
-            under_way: self.collections.tasks + self.others.tasks,
+            under_way: self.running.iter().map(|group| group.tasks).sum(),
             uncompared: known().filter(|place| place.compared.is_none()).count(),
             oldest_compare: known().filter_map(|place| place.compared).min().map(|at| now.saturating_sub(at)),
         }

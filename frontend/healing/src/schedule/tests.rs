@@ -123,6 +123,39 @@ fn comparisons_leave_room_for_an_urgent_copy_with_and_without_clients() {
     }
 }
 
+/// Comparisons fail without end while a worker's disk is full, and only the copies to a new worker can make room there.
+#[test]
+fn no_kind_of_task_that_fills_the_workers_keeps_a_planned_copy_waiting() {
+    let fillers: [fn(&mut Schedule, PartitionId); 3] = [
+        Schedule::touched,
+        |schedule, partition| schedule.damaged(partition, at(0)),
+        |schedule, partition| schedule.collect(partition, at(0)),
+    ];
+    for (fill, has_clients) in fillers.into_iter().flat_map(|fill| [(fill, true), (fill, false)]) {
+        let mut schedule = schedule();
+        schedule.set_has_clients(has_clients);
+        (0..9).for_each(|n| fill(&mut schedule, p(n)));
+        assert!(!works(&mut schedule, at(0)).is_empty());
+        schedule.place(p(9), vec![0, 1, 2, 3], &[3]);
+        schedule.copy(p(9), 3);
+        assert_eq!(works(&mut schedule, at(0)), [Work::Copy { partition: p(9), joining: 3 }]);
+    }
+}
+
+#[test]
+fn comparisons_that_keep_failing_take_turns_with_those_of_later_partitions() {
+    let mut schedule = schedule();
+    (0..10).for_each(|n| schedule.touched(p(n)));
+    // Each comparison takes longer than the longest backoff, so every retry is due when the next one begins.
+    let (duration, mut compared) = (TUNING.retry_after_max + at(1), Vec::new());
+    for turn in 0..20 {
+        let task = schedule.next(duration * turn, |_| true).unwrap();
+        compared.push(task.work.partition().unwrap().get());
+        schedule.ended(task, Ended::Failed, duration * (turn + 1));
+    }
+    assert_eq!(compared, Vec::from_iter((0..10).chain(0..10)));
+}
+
 #[test]
 fn planned_copies_leave_room_for_a_repair_of_damage_with_and_without_clients() {
     for has_clients in [true, false] {
