@@ -308,21 +308,21 @@ impl Schedule {
         self.wait(Kind::Copy, Work::Copy { partition, joining });
     }
 
-    /// Schedules a comparison, because the replicas may differ.
-    pub fn touched(&mut self, partition: PartitionId) {
-        self.wait(Kind::Touched, Work::Compare { partition });
+    /// Schedules a comparison, because the replicas may differ. The one that has been due for longest goes first.
+    pub fn touched(&mut self, partition: PartitionId, due: Duration) {
+        let new = Waiting { failures: 0, not_before: due };
+        self.waiting.entry((Kind::Touched, Work::Compare { partition })).or_insert(new);
     }
 
     /// Schedules another comparison of a partition whose last one met keys that were being written. It begins after
     /// a pause, so that it does not keep other partitions waiting.
     pub fn unsettled(&mut self, partition: PartitionId, now: Duration) {
-        let later = Waiting { failures: 0, not_before: now + self.tuning.retry_after };
-        self.waiting.entry((Kind::Touched, Work::Compare { partition })).or_insert(later);
+        self.touched(partition, now + self.tuning.retry_after);
     }
 
     /// Schedules a comparison of all partitions of a worker that missed unknown writes.
-    pub fn touched_worker(&mut self, worker: WorkerIx) {
-        self.partitions_of(worker).into_iter().for_each(|partition| self.touched(partition));
+    pub fn touched_worker(&mut self, worker: WorkerIx, now: Duration) {
+        self.partitions_of(worker).into_iter().for_each(|partition| self.touched(partition, now));
     }
 
     /// Notes that a worker has restarted. It should lack nothing, so its partitions only move to the front of the

@@ -39,7 +39,7 @@ fn the_most_urgent_kind_goes_first() {
     schedule.place(p(5), vec![0, 1, 2, 3], &[3]);
     schedule.collect(p(1), at(0));
     schedule.delta();
-    schedule.touched(p(2));
+    schedule.touched(p(2), at(0));
     schedule.copy(p(5), 3);
     let expected = [
         Work::Copy { partition: p(5), joining: 3 },
@@ -54,8 +54,8 @@ fn the_most_urgent_kind_goes_first() {
 fn no_worker_has_more_than_its_share_and_none_waits_for_another() {
     let mut schedule = schedule();
     schedule.place(p(20), vec![4, 5, 6], &[]);
-    (0..10).for_each(|n| schedule.touched(p(n)));
-    schedule.touched(p(20));
+    (0..10).for_each(|n| schedule.touched(p(n), at(0)));
+    schedule.touched(p(20), at(0));
     let begun = works(&mut schedule, at(0));
     assert_eq!(begun.len(), 5);
     assert_eq!(begun[4], Work::Compare { partition: p(20) });
@@ -85,7 +85,7 @@ fn urgent_copies_and_comparisons_yield_to_clients_and_speed_up_when_those_leave(
                 schedule.place(p(n), vec![1, 2, 3, 9], &[3]);
                 schedule.copy(p(n), 3);
             } else {
-                schedule.touched(p(n));
+                schedule.touched(p(n), at(0));
             }
         }
         let mut begun = |has_clients| {
@@ -115,7 +115,7 @@ fn comparisons_leave_room_for_an_urgent_copy_with_and_without_clients() {
     for has_clients in [true, false] {
         let mut schedule = schedule();
         schedule.set_has_clients(has_clients);
-        (0..9).for_each(|n| schedule.touched(p(n)));
+        (0..9).for_each(|n| schedule.touched(p(n), at(0)));
         assert!(!works(&mut schedule, at(0)).is_empty());
         schedule.place(p(9), vec![0, 1, 3, 9], &[3]);
         schedule.copy(p(9), 3);
@@ -127,7 +127,7 @@ fn comparisons_leave_room_for_an_urgent_copy_with_and_without_clients() {
 #[test]
 fn no_kind_of_task_that_fills_the_workers_keeps_a_planned_copy_waiting() {
     let fillers: [fn(&mut Schedule, PartitionId); 3] = [
-        Schedule::touched,
+        |schedule, partition| schedule.touched(partition, at(0)),
         |schedule, partition| schedule.damaged(partition, at(0)),
         |schedule, partition| schedule.collect(partition, at(0)),
     ];
@@ -145,7 +145,7 @@ fn no_kind_of_task_that_fills_the_workers_keeps_a_planned_copy_waiting() {
 #[test]
 fn comparisons_that_keep_failing_take_turns_with_those_of_later_partitions() {
     let mut schedule = schedule();
-    (0..10).for_each(|n| schedule.touched(p(n)));
+    (0..10).for_each(|n| schedule.touched(p(n), at(0)));
     // Each comparison takes longer than the longest backoff, so every retry is due when the next one begins.
     let (duration, mut compared) = (TUNING.retry_after_max + at(1), Vec::new());
     for turn in 0..20 {
@@ -154,6 +154,16 @@ fn comparisons_that_keep_failing_take_turns_with_those_of_later_partitions() {
         schedule.ended(task, Ended::Failed, duration * (turn + 1));
     }
     assert_eq!(compared, Vec::from_iter((0..10).chain(0..10)));
+}
+
+#[test]
+fn a_retry_that_is_due_goes_before_comparisons_that_are_scheduled_later() {
+    let mut schedule = schedule();
+    schedule.touched(p(7), at(0));
+    let task = schedule.next(at(0), |_| true).unwrap();
+    schedule.ended(task, Ended::Failed, at(0));
+    schedule.touched_worker(1, at(1_000));
+    assert_eq!(works(&mut schedule, at(1_000)), [7, 0, 1, 2].map(|n| Work::Compare { partition: p(n) }));
 }
 
 #[test]
@@ -201,9 +211,9 @@ fn comparisons_after_a_restart_pause_longer_beside_clients() {
 #[test]
 fn a_partition_has_one_task_at_a_time_and_can_be_touched_meanwhile() {
     let mut schedule = schedule();
-    schedule.touched(p(1));
+    schedule.touched(p(1), at(0));
     let task = schedule.next(at(0), |_| true).unwrap();
-    schedule.touched(p(1));
+    schedule.touched(p(1), at(0));
     schedule.collect(p(1), at(0));
     assert_eq!(schedule.next(at(0), |_| true), None);
     schedule.ended(task, Ended::Done, at(5));
@@ -236,7 +246,7 @@ fn one_delta_sync_runs_at_a_time_and_a_failed_one_waits() {
 #[test]
 fn failures_wait_longer_each_time() {
     let mut schedule = schedule();
-    schedule.touched(p(1));
+    schedule.touched(p(1), at(0));
     let (mut now, mut waits) = (at(0), Vec::new());
     for _ in 0..8 {
         let task = schedule.next(now, |_| true).unwrap();
@@ -254,7 +264,7 @@ fn an_unsettled_partition_is_compared_again_after_a_pause() {
     let mut schedule = schedule();
     schedule.unsettled(p(1), at(0));
     schedule.unsettled(p(1), at(100));
-    schedule.touched(p(2));
+    schedule.touched(p(2), at(0));
     let next =
         |schedule: &mut Schedule, now| schedule.next(now, |_| true).and_then(|task| task.work.partition());
     assert_eq!(next(&mut schedule, at(0)), Some(p(2)));
@@ -265,7 +275,7 @@ fn an_unsettled_partition_is_compared_again_after_a_pause() {
 #[test]
 fn work_waits_for_workers_but_a_copy_does_not_wait_for_the_dead() {
     let mut schedule = schedule();
-    schedule.touched(p(1));
+    schedule.touched(p(1), at(0));
     schedule.place(p(5), vec![0, 1, 2, 3], &[3]);
     schedule.copy(p(5), 3);
     let without_2 = |worker| worker != 2;
@@ -276,7 +286,7 @@ fn work_waits_for_workers_but_a_copy_does_not_wait_for_the_dead() {
 #[test]
 fn a_partition_in_a_ring_change_gets_only_copy_tasks() {
     let mut schedule = schedule();
-    schedule.touched(p(5));
+    schedule.touched(p(5), at(0));
     schedule.place(p(5), vec![0, 1, 2, 3], &[3]);
     schedule.copy(p(5), 3);
     assert_eq!(works(&mut schedule, at(0)), [Work::Copy { partition: p(5), joining: 3 }]);
@@ -350,12 +360,12 @@ fn the_routine_comparison_comes_to_every_partition_although_workers_keep_restart
 #[test]
 fn a_comparison_that_began_before_a_replica_started_does_not_count() {
     let mut schedule = schedule();
-    schedule.touched(p(1));
+    schedule.touched(p(1), at(0));
     let early = schedule.next(at(0), |_| true).unwrap();
     schedule.started(2);
     schedule.ended(early, Ended::Done, at(10));
     assert_eq!(schedule.compared(p(1)), None);
-    schedule.touched(p(1));
+    schedule.touched(p(1), at(0));
     let late = schedule.next(at(10), |_| true).unwrap();
     schedule.ended(late, Ended::Done, at(20));
     assert_eq!(schedule.compared(p(1)), Some(at(20)));
@@ -379,7 +389,7 @@ fn a_routine_comparison_that_fails_does_not_keep_the_turn() {
 fn a_worker_that_was_away_touches_all_its_partitions() {
     let mut schedule = schedule();
     schedule.place(p(20), vec![4, 5, 6], &[]);
-    schedule.touched_worker(1);
+    schedule.touched_worker(1, at(0));
     let backlog = schedule.backlog(at(0));
     assert_eq!((backlog.touched, backlog.uncompared, backlog.oldest_compare), (10, 11, None));
     assert_eq!(schedule.pending(p(3)).collect::<Vec<_>>(), [Kind::Touched]);

@@ -213,7 +213,7 @@ impl Tasks {
             });
             if self.owned_all || now > OWNING_TIMEOUT {
                 match self.absences.observe(worker, present, self.owned_all) {
-                    Some(Compare::AtOnce) => self.schedule.touched_worker(worker),
+                    Some(Compare::AtOnce) => self.schedule.touched_worker(worker, now),
                     Some(Compare::InPassing) => self.schedule.started(worker),
                     None => {}
                 }
@@ -396,10 +396,14 @@ impl Tasks {
             tracing::debug!(kind = kind.name(), work = ?task.work, %error, "a healing task failed; will try again");
         }
         let how = Ended::of(kind, &outcome);
-        let failure = error.filter(|_| how != Ended::Obsolete);
+        let noted = error.filter(|_| how != Ended::Obsolete).map_or(Ok(()), Err);
+        if kind == Kind::Touched {
+            // If all comparisons fail, a partition's next turn may come too late to continue its series of failures.
+            self.cluster.hub.background().note(activity(kind), noted.clone());
+        }
         // Copies are given up together, and the next change may never get to the same partition.
         let partition = task.work.partition().filter(|_| kind != Kind::Copy);
-        self.cluster.hub.background().note_in(activity(kind), partition, failure.map_or(Ok(()), Err));
+        self.cluster.hub.background().note_in(activity(kind), partition, noted);
         match (found, task.work) {
             (Found::Copy(epoch), Work::Copy { partition, joining })
                 if how == Ended::Done && self.copied.insert((partition, epoch, joining)) =>
@@ -430,7 +434,7 @@ impl Tasks {
                 self.cluster.healing.tombstones.lock().add_nameless(partition)
             }
             (Found::Delta(targets, delta), _) => {
-                delta.later.iter().for_each(|partition| self.schedule.touched(*partition));
+                delta.later.iter().for_each(|partition| self.schedule.touched(*partition, now));
                 if how == Ended::Done {
                     targets.iter().for_each(|target| self.positions.synced(*target, began));
                     tracing::debug!(
