@@ -22,6 +22,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The first words of the error replies which promise that nothing was applied. `Timeout` is the error of a search.
 const REFUSALS: [&str; 8] =
     ["MOVED", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "BUSY", "NOREPLICAS", "EXECABORT", "Timeout"];
+/// The reply to a script that a stopping frontend has ended. It also promises that nothing was applied, though it begins
+/// like any other error.
+const SCRIPT_ENDED: &str = "ERR the server is shutting down; the script changed nothing";
 
 /// A reply as the simulated clients see it. Errors are classified by whether the command may have been applied.
 #[derive(Clone, Debug, PartialEq)]
@@ -30,7 +33,7 @@ pub(crate) enum Reply {
     /// The reply is a simple string, a bulk string or an integer, given here as text.
     Text(String),
     Array(Vec<Reply>),
-    /// An error reply that is one of [`REFUSALS`].
+    /// An error reply that is one of [`REFUSALS`], or [`SCRIPT_ENDED`].
     Refused(String),
     /// The command may or may not have been applied: the reply was `-UNCERTAIN`, or the connection closed before a
     /// reply came.
@@ -48,7 +51,7 @@ impl Reply {
             Frame::Array(items) => Self::Array(items.into_iter().map(Self::new).collect()),
             Frame::Error(text) => match text.split(' ').next().unwrap_or_default() {
                 "UNCERTAIN" => Self::Uncertain,
-                word if REFUSALS.contains(&word) => Self::Refused(text),
+                word if REFUSALS.contains(&word) || text == SCRIPT_ENDED => Self::Refused(text),
                 _ => Self::Error(text),
             },
             other => Self::Error(format!("not RESP2: {other}")),
