@@ -6,7 +6,7 @@
 use std::net::SocketAddr;
 
 use crate::roles::{Server, active_and_standby};
-use crate::support::resp::{Client, flatten};
+use crate::support::resp::{Client, Reply, flatten};
 use crate::support::{Cluster, turn};
 
 /// Each dialogue has lines of the form `command => reply`. In a reply, `…` stands for any text, `MASTER` for the
@@ -128,13 +128,30 @@ fn fits(reply: &str, expected: &str) -> bool {
     }
 }
 
+/// Plays a dialogue on a new connection, and returns that connection.
 async fn play(library: &Library, address: SocketAddr, dialogue: &str) -> Client {
     let mut client = Client::connect(address).await;
+    play_on(&mut client, library, dialogue).await;
+    client
+}
+
+/// Plays a dialogue, and returns how many pushes told the client to empty its cache meanwhile.
+///
+/// A library that tracks keys takes no such push for a reply. It can get one at any time, for example while its frontend
+/// takes over partitions after a failover or a resharding.
+async fn play_on(client: &mut Client, library: &Library, dialogue: &str) -> usize {
+    let tracks = library.handshake.contains("CLIENT TRACKING ON");
+    let mut invalidations = 0;
     for (command, expected) in dialogue.lines().map(|line| line.split_once("=>").expect("a reply")) {
-        let reply = flatten(&client.command(command.trim()).await).join(" ");
+        let mut reply = client.command(command.trim()).await;
+        while tracks && matches!(reply, Reply::Push(_)) && flatten(&reply) == ["invalidate", "nil"] {
+            invalidations += 1;
+            reply = client.reply().await;
+        }
+        let reply = flatten(&reply).join(" ");
         assert!(fits(&reply, expected.trim()), "{}: {command} got `{reply}`, not `{expected}`", library.name);
     }
-    client
+    invalidations
 }
 
 /// Lets every library find the active frontend through each of `servers`, and connect to each directly.
@@ -187,9 +204,14 @@ async fn libraries_connect_follow_a_crash_and_see_shards_come_and_go() {
     active_and_standby(&cluster).await;
     // Several shards need all databases but the first to be empty.
     let mut admin = Client::connect(second.data).await;
+    let rueidis = LIBRARIES.iter().find(|library| library.name == "rueidis").expect("a library");
+    let mut tracking = play(rueidis, second.data, rueidis.handshake).await;
     for command in ["AUTH admin", "FLUSHALL"] {
         assert_eq!(flatten(&admin.command(command).await), ["OK"]);
     }
+    // The flush tells rueidis to empty its cache, in the middle of its dialogue.
+    assert!(play_on(&mut tracking, rueidis, &format!("PING => PONG\n{}", rueidis.plain)).await > 0);
+    drop(tracking);
     cluster.reshard("2").await;
     for library in &LIBRARIES {
         for server in [first, second] {
