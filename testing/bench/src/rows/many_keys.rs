@@ -128,6 +128,9 @@ impl Bench<'_> {
                 settle(&tercet.pids().await?).await?;
             }
             "dbsize" => {
+                // A count passes every row that has not reached the tables. Without this wait, its time would show
+                // how many of those the load has left, and not how it depends on the number of keys.
+                tercet.rest().await?;
                 let mut times = Vec::new();
                 for _ in 0..COUNTS {
                     times.push(upkeep::count_keys(tercet.resp(), keys).await?);
