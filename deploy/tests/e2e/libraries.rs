@@ -202,10 +202,10 @@ async fn libraries_connect_follow_a_crash_and_see_shards_come_and_go() {
 
     cluster.node("start", "frontend").await;
     active_and_standby(&cluster).await;
-    // Several shards need all databases but the first to be empty.
-    let mut admin = Client::connect(second.data).await;
     let rueidis = LIBRARIES.iter().find(|library| library.name == "rueidis").expect("a library");
     let mut tracking = play(rueidis, second.data, rueidis.handshake).await;
+    // Several shards need all databases but the first to be empty.
+    let mut admin = Client::connect(second.data).await;
     for command in ["AUTH admin", "FLUSHALL"] {
         assert_eq!(flatten(&admin.command(command).await), ["OK"]);
     }
