@@ -43,7 +43,7 @@ Examples:
   cargo run --release -p tercet-bench -- --only sessions,cache --seconds 600 --timeline timeline.csv
   cargo run --release -p tercet-bench -- --only load,ycsb-b --setups production --keys 10000000
   cargo run --release -p tercet-bench -- --only many --sizes small --skip restore
-  cargo run --release -p tercet-bench -- --only soak --seconds 3600 --timeline soak.csv
+  cargo run --release -p tercet-bench -- --only soak --seconds 7200 --keys 100000 --timeline soak.csv
   cargo run --release -p tercet-bench -- --only applications --delay-ms 1 --json bench.json
   cargo run --release -p tercet-bench -- --list"
 )]

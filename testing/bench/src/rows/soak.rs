@@ -29,7 +29,10 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// A quantity has a name, a unit, and a function that reads it from an interval.
 type Quantity = (&'static str, &'static str, fn(&Sample) -> Option<f64>);
 
-/// These quantities are compared between the second and the last sixth of the run.
+/// The report has the median of each quantity in these parts of the run. Two medians could not tell a leak from
+/// journals and caches that are still filling up.
+const SIXTHS: [&str; 6] = ["first", "second", "third", "fourth", "fifth", "last"];
+
 const QUANTITIES: [Quantity; 6] = [
     ("p99", "ms", |sample| Some(sample.latency?.p99_us as f64 / 1e3)),
     ("memory of frontends", "MiB", |sample| Some(sample.footprint?.frontends)),
@@ -59,11 +62,14 @@ impl Bench<'_> {
         let (whole, increments) = clients.finish().await;
         report.clients("whole run", whole);
         for (name, unit, read) in QUANTITIES {
-            let Some([second, last]) = medians_of_sixths(&intervals, read) else { continue };
-            let names = ["second", "last"].map(|sixth| format!("{name}, {sixth} sixth"));
-            report.add(&names[0], unit, second);
-            report.add(&names[1], unit, last);
-            report.compare(&names[1], &names[0], unit, None);
+            let Some(medians) = medians_of_sixths(&intervals, read) else { continue };
+            let names = SIXTHS.map(|sixth| format!("{name}, {sixth} sixth"));
+            for (name, median) in names.iter().zip(medians) {
+                report.add(name, unit, median);
+            }
+            let [_, second, _, fourth, _, last] = &names;
+            report.compare(last, second, unit, None);
+            report.compare(last, fourth, unit, None);
         }
         report.timelines.push(Timeline { system: "Tercet, production, 4 workers", round: 1, intervals });
         let checked = check_tally(tercet.resp(), increments, report).await;
@@ -127,13 +133,12 @@ async fn check_tally(at: SocketAddr, increments: Increments, report: &mut Report
     Ok(())
 }
 
-/// Returns the median of a quantity in the second sixth of the intervals, and in the last sixth. Returns `None` if
-/// there are fewer than six intervals.
-fn medians_of_sixths(intervals: &[Sample], read: fn(&Sample) -> Option<f64>) -> Option<[f64; 2]> {
-    let sixth = intervals.len() / 6;
+/// Returns the median of a quantity in each sixth of the intervals. Returns `None` if some sixth has no reading.
+fn medians_of_sixths(intervals: &[Sample], read: fn(&Sample) -> Option<f64>) -> Option<Vec<f64>> {
+    let start = |nth: usize| intervals.len() * nth / SIXTHS.len();
     let median =
         |samples: &[Sample]| Some(Spread::of(&Vec::from_iter(samples.iter().filter_map(read)))?.median);
-    Some([median(&intervals[sixth..2 * sixth])?, median(&intervals[intervals.len() - sixth..])?])
+    (0..SIXTHS.len()).map(|nth| median(&intervals[start(nth)..start(nth + 1)])).collect()
 }
 
 #[cfg(test)]
@@ -141,9 +146,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_second_and_the_last_sixth_are_compared() {
+    fn each_interval_counts_in_one_sixth() {
         let intervals = Vec::from_iter((0..18).map(|rate| Sample::of(rate, Duration::from_secs(1))));
         let medians = |count| medians_of_sixths(&intervals[..count], |sample| Some(sample.per_second));
-        assert_eq!([medians(18), medians(6), medians(5)], [Some([4.0, 16.0]), Some([1.0, 5.0]), None]);
+        assert_eq!(medians(18).unwrap(), [1.0, 4.0, 7.0, 10.0, 13.0, 16.0]);
+        assert_eq!(medians(7).unwrap(), [0.0, 1.0, 2.0, 3.0, 4.0, 5.5]);
+        assert_eq!(medians(5), None);
     }
 }
