@@ -18,7 +18,7 @@ use std::collections::VecDeque;
 
 use tercet_common::damage::Holes;
 use tercet_common::sync::Mending;
-use tercet_common::{KeyHash, PartitionId, Promise, Refusal, ReplicaReply, SyncReply, VectorClock};
+use tercet_common::{KeyHash, PartitionId, Promise, Refusal, ReplicaReply, SyncReply};
 
 use super::barrier::Generation;
 use super::copying::{Copied, Copying};
@@ -174,11 +174,7 @@ impl Replica {
             }
             Mutation::Install { copy, rows, evict, copied_to } => {
                 let copying = begun(copy)?;
-                sent.highest = rows.iter().map(|row| row.ballot).max().unwrap_or_default();
-                sent.vector = rows.iter().fold(VectorClock::new(), |mut vector, row| {
-                    vector.join(&row.clock);
-                    vector
-                });
+                rows.iter().for_each(|row| sent.vector.follow(&mut sent.highest, row.ballot, &row.clock));
                 (sent.rows, sent.evict) = (rows, evict);
                 let copied = copied_to.map_or(copying.copied, |end| copying.copied.max(Copied::Below(end)));
                 Some(Copying { copied, ..copying })

@@ -328,6 +328,25 @@ fn an_installed_row_needs_no_promise_and_brings_its_clock() {
     assert_eq!(reply, ReplicaReply::Prepared { vector: row.clock, highest: row.ballot });
 }
 
+/// Older rows keep the clock entries that an owner has pruned since. The vector must not hand those to the next owner.
+#[test]
+fn of_installed_rows_only_the_highest_brings_its_clock() {
+    for [older, newer] in [["a", "b"], ["b", "a"]] {
+        let (mut older, newer) = (row_at(older, term(1).ballot(7)), row_at(newer, term(1).ballot(8)));
+        older.clock.observe(Incarnation(77), 3);
+        let mut rows = [older, newer.clone()];
+        rows.sort_by_key(|row| row.key.hash());
+        let mut rig = begun();
+        rig.submit(prepare(promise_in(JOINT, 9)));
+        rig.keep_promises();
+        rig.submit(install(&rows, &[], None));
+        rig.make_change();
+        rig.answers();
+        let reply = rig.ask(prepare(promise_in(JOINT, 9)));
+        assert_eq!(reply, ReplicaReply::Prepared { vector: newer.clock, highest: newer.ballot });
+    }
+}
+
 #[test]
 fn finish_raises_the_gc_threshold() {
     let mut rig = begun();
