@@ -115,7 +115,8 @@ impl VectorClock {
         }
     }
 
-    /// Updates a replica's vector, the clock of its `highest` version, for a newly stored version.
+    /// Keeps this clock that of the `highest` version so far, given one more version. A replica does that with the
+    /// versions that it stores, and a new owner with those that the replicas report.
     ///
     /// That one clock is enough for a take-over, because the owner that wrote it had seen
     /// everything chosen below it. It also means that late puts cannot bring pruned entries back.

@@ -136,7 +136,8 @@ pub struct LeaseRequest {
 pub enum ReplicaReply {
     /// The promise is durable and every transaction accepted before it has ended.
     Prepared {
-        /// The join of the vector clocks of everything that the replica holds of the partition.
+        /// The clock of the highest version that the replica has stored in the partition. It may be that of an
+        /// earlier version if the worker has lost its journal.
         vector: VectorClock,
         /// Highest ballot that the replica has seen in the partition.
         highest: Ballot,

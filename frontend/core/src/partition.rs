@@ -36,8 +36,8 @@ const PROMPT_RETAKES_MAX: u32 = 3;
 /// A core's state for one partition that it owns or may take over.
 pub(super) struct Partition {
     pub(super) group: Group,
-    /// The versions that the owner has seen: the replicas' vectors at the take-over, and minority
-    /// versions met since.
+    /// The versions that the owner has seen: the clock of the highest version that a replica reported at the
+    /// take-over, and those of minority versions met since.
     pub(super) context: VectorClock,
     /// The highest term that this frontend has seen for the partition, in any epoch. The next take-over bids
     /// above it. Within an epoch that is necessary, or replicas that have promised a rival would refuse.
@@ -92,6 +92,8 @@ enum Ownership {
         rival: bool,
         /// Whether none of the replicas that have promised so far has ever stored anything of the partition.
         is_blank: bool,
+        /// The ballot of the version whose clock is the partition's `context` so far.
+        adopted: Ballot,
     },
     Owned {
         promise: Promise,
@@ -295,7 +297,13 @@ impl Core {
             }
         }
         if let Some(partition) = self.partition_mut(id) {
-            partition.ownership = Ownership::Preparing { promise, tracker, rival: false, is_blank: true };
+            partition.ownership = Ownership::Preparing {
+                promise,
+                tracker,
+                rival: false,
+                is_blank: true,
+                adopted: Ballot::ZERO,
+            };
         }
     }
 
@@ -317,7 +325,8 @@ impl Core {
         if matches!(answer, Answer::Reply(ReplicaReply::Prepared { .. })) {
             partition.promised.push(worker);
         }
-        let Ownership::Preparing { promise, tracker, rival, is_blank } = &mut partition.ownership else {
+        let Ownership::Preparing { promise, tracker, rival, is_blank, adopted } = &mut partition.ownership
+        else {
             return;
         };
         let promise = *promise;
@@ -331,9 +340,14 @@ impl Core {
             Answer::Reply(ReplicaReply::Prepared { vector, highest }) if !outranked => {
                 *is_blank &= highest == Ballot::ZERO;
                 tracker.ack(worker);
-                // Late answers are not joined: they may cover puts of a higher term, which this one
-                // must not claim to have seen.
-                partition.context.join(&vector);
+                // A worker that has lost its journal reports an upper bound as `highest`, with the vector of
+                // some earlier version. That vector must not displace another replica's.
+                let version = if vector.has_seen(highest) { highest } else { Ballot::ZERO };
+                // The highest version's writer had seen all that was chosen below it. A lower vector, such as
+                // that of a worker which returns to the partition, would only bring pruned entries back.
+                // Late answers are left out: they may cover puts of a higher term, which this one must not
+                // claim to have seen.
+                partition.context.follow(adopted, version, &vector);
             }
             Answer::Reply(_) | Answer::Lost => tracker.fail(worker),
         }

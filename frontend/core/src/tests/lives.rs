@@ -133,7 +133,7 @@ fn a_comparison_under_an_older_promise_prunes_nothing() {
     assert_eq!(write(&mut world).clock.entries().len(), 2);
 }
 
-/// An owner that takes over again starts from the replicas' vectors, so the entries that a rival has pruned
+/// An owner that takes over again starts from a replica's vector, so the entries that a rival has pruned
 /// stay away.
 #[test]
 fn clock_entries_pruned_by_a_rival_do_not_return() {
@@ -161,6 +161,44 @@ fn clock_entries_pruned_by_a_rival_do_not_return() {
     let again = row(&world);
     assert_eq!(again.ballot.term.incarnation, Incarnation(100));
     assert_eq!(again.clock, pruned.clock.with_dot(Incarnation(100), again.ballot.seq));
+}
+
+/// A replica that was away during a pruning still has the long vector. If a take-over adopted it, a worker
+/// that keeps leaving and returning would carry every earlier incarnation from one tenure to the next.
+#[test]
+fn clock_entries_do_not_return_from_a_replica_that_missed_their_pruning() {
+    // Replicas answer in the order of their numbers, so the old vector comes first in one case, and last in
+    // the other.
+    for away in [0, 1] {
+        let mut world = World::new(1);
+        for life in 1..=2 {
+            restart(&mut world, life);
+            write(&mut world);
+        }
+        pass(&mut world);
+        write_without(&mut world, Some(away));
+        let pruned = world.replicas[2].rows[&key("k")].clone();
+        assert_eq!(pruned.clock.entries(), [(Incarnation(2), pruned.ballot.seq)]);
+        restart(&mut world, 3);
+        let row = write_without(&mut world, Some(2));
+        assert_eq!(row.clock, pruned.clock.with_dot(Incarnation(3), row.ballot.seq), "{away} was away");
+    }
+}
+
+/// A worker that has restarted its damaged journal knows only an upper bound for its highest ballot, and has
+/// an outdated vector.
+#[test]
+fn a_vector_that_is_behind_its_highest_ballot_does_not_displace_another() {
+    for rebuilt in [0, 1] {
+        let mut world = World::new(1);
+        restart(&mut world, 1);
+        let (first, second) = (write(&mut world), write(&mut world));
+        let bound = second.ballot.promise().ballot(1 << 62);
+        world.replicas[rebuilt].vectors.insert(key("k").partition(), (bound, first.clock));
+        restart(&mut world, 2);
+        let row = write_without(&mut world, Some(2));
+        assert_eq!(row.clock, second.clock.with_dot(Incarnation(2), row.ballot.seq), "{rebuilt} was rebuilt");
+    }
 }
 
 fn held(n: u64, incarnation: u64, seq: u64, seen: &[(u64, u64)]) -> Row {
