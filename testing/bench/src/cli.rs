@@ -43,7 +43,7 @@ Examples:
   cargo run --release -p tercet-bench -- --only sessions,cache --seconds 600 --timeline timeline.csv
   cargo run --release -p tercet-bench -- --only load,ycsb-b --setups production --keys 10000000
   cargo run --release -p tercet-bench -- --only many --sizes small --skip restore
-  cargo run --release -p tercet-bench -- --only soak --seconds 7200 --keys 100000 --timeline soak.csv
+  cargo run --release -p tercet-bench -- --only soak --seconds 5400 --keys 100000 --timeline soak.csv
   cargo run --release -p tercet-bench -- --only applications --delay-ms 1 --json bench.json
   cargo run --release -p tercet-bench -- --list"
 )]
@@ -93,6 +93,9 @@ pub(crate) struct Args {
     /// followers [default: half of the peak]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) rate: Option<u32>,
+    /// The workers in the row soak. With more than three, a killed worker's keys are copied to the others
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(3..))]
+    pub(crate) workers: u16,
     /// The share of a core for each frontend in scale-shards
     #[arg(long, value_name = "PERCENT", default_value_t = 10, value_parser = clap::value_parser!(u16).range(3..=100))]
     pub(crate) quota: u16,
@@ -216,6 +219,7 @@ mod tests {
             "--rate 0",
             "--rate x",
             "--setups large",
+            "--workers 2",
         ] {
             assert!(parse(line).is_err(), "{line}");
         }

@@ -1,11 +1,13 @@
-//! Describes the benchmark machine, and checks that its storage is durable.
+//! Describes the benchmark machine, probes its speed, and checks that its storage is durable.
 
-use std::io::Write;
+use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
+use nix::time::ClockId;
 use serde::Serialize;
 
 use crate::figure::Spread;
@@ -13,6 +15,8 @@ use crate::figure::Spread;
 const SYNCS: usize = 200;
 /// The size of a write when syncs are timed, in bytes: one page of PostgreSQL.
 const SYNC_BYTES: usize = 8192;
+/// The number of messages in one [`probe`], which makes it last a few milliseconds.
+const PROBE_MESSAGES: usize = 2_000;
 
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct Machine {
@@ -67,6 +71,21 @@ pub(crate) fn idle_and_all_ticks() -> anyhow::Result<[f64; 2]> {
     Ok([ticks.iter().skip(3).take(2).sum(), ticks.iter().sum()])
 }
 
+/// Returns the processor time that this thread needs to send itself a fixed number of messages through a socket.
+///
+/// A virtual machine's speed changes with its neighbours' load, and this figure shows that. It leaves out the wait for
+/// a core, so a busier cluster hardly raises it.
+pub(crate) fn probe() -> anyhow::Result<Duration> {
+    let used = || ClockId::CLOCK_THREAD_CPUTIME_ID.now().map(Duration::from);
+    let (mut sender, mut receiver) = UnixStream::pair()?;
+    let (before, mut message) = (used()?, [0; 128]);
+    for _ in 0..PROBE_MESSAGES {
+        sender.write_all(&message)?;
+        receiver.read_exact(&mut message)?;
+    }
+    Ok(used()? - before)
+}
+
 /// Rejects an in-memory file system, where a sync makes nothing durable.
 pub(crate) fn check_is_disk(dir: &Path) -> anyhow::Result<()> {
     let stat = statfs(dir).with_context(|| dir.display().to_string())?;
@@ -109,6 +128,11 @@ pub(crate) fn kibibytes(text: &str, name: &str) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_probe_takes_processor_time() {
+        assert!(!probe().unwrap().is_zero());
+    }
 
     #[test]
     fn fields_of_proc_are_read() {

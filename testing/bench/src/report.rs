@@ -86,10 +86,10 @@ fn align(table: &mut Table, numbers: &[usize]) {
 }
 
 /// A CSV file with a line for each interval of each timeline. `second` is the end of the interval. The columns of
-/// memory and disk space are empty unless the row records them.
+/// memory, disk space and the probe are empty unless the row records them.
 pub(crate) fn timelines(reports: &[Report]) -> String {
     let mut text = "row,system,round,second,per_second,p50_ms,p99_ms,longest_ms,errors,\
-        frontends_mib,workers_mib,databases_mib,wal_mib,archive_mib\n"
+        frontends_mib,workers_mib,databases_mib,wal_mib,archive_mib,probe_ms\n"
         .to_owned();
     for Report { row, timelines, .. } in reports {
         for Timeline { system, round, intervals } in timelines {
@@ -105,10 +105,11 @@ pub(crate) fn timelines(reports: &[Report]) -> String {
                 );
                 text += &match sample.footprint {
                     Some(Footprint { frontends, workers, databases, wal, archive }) => {
-                        format!(",{frontends:.1},{workers:.1},{databases:.1},{wal:.1},{archive:.1}\n")
+                        format!(",{frontends:.1},{workers:.1},{databases:.1},{wal:.1},{archive:.1}")
                     }
-                    None => ",,,,,\n".to_owned(),
+                    None => ",,,,,".to_owned(),
                 };
+                text += &sample.probe_ms.map_or(",\n".to_owned(), |ms| format!(",{ms:.2}\n"));
             }
         }
     }
@@ -176,7 +177,7 @@ mod tests {
             Timeline { system: "a, b", round: 1, intervals: vec![sample(5.0, 70.0), sample(2.5, 9.0)] };
         let text = timelines(&[Report { timelines: vec![timeline], ..report() }]);
         let expected =
-            ["set,\"a, b\",1,5.0,70,0.5,9,20.25,0,,,,,", "set,\"a, b\",1,7.5,9,0.5,9,20.25,0,,,,,"];
+            ["set,\"a, b\",1,5.0,70,0.5,9,20.25,0,,,,,,", "set,\"a, b\",1,7.5,9,0.5,9,20.25,0,,,,,,"];
         assert_eq!(Vec::from_iter(text.lines().skip(1)), expected);
     }
 

@@ -30,6 +30,9 @@ pub(crate) struct Sample {
     /// The cluster's memory and disk space at the end of the measurement, if they were recorded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) footprint: Option<Footprint>,
+    /// The result of [`crate::machine::probe`] at the end of the measurement, if the machine was probed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) probe_ms: Option<f64>,
 }
 
 impl Sample {

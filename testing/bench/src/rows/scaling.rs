@@ -148,6 +148,7 @@ impl Bench<'_> {
 fn together(one: Sample, other: Sample) -> Sample {
     Sample {
         footprint: None,
+        probe_ms: None,
         seconds: one.seconds,
         per_second: one.per_second + other.per_second,
         latency: one.latency.into_iter().chain(other.latency).max_by_key(|latency| latency.p50_us),

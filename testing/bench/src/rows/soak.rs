@@ -10,13 +10,15 @@ use tokio::time::{Instant, sleep_until};
 
 use super::faults::{self, Fault};
 use super::lasting::{Lasting, settle};
-use super::{Bench, Report, STEADY_RATE, Timeline, WORKERS};
+use super::{Bench, Report, STEADY_RATE, Timeline};
 use crate::figure::Spread;
 use crate::load::steady::{self, Increments, Plan, Steady};
 use crate::load::traffic::{MIXED, TALLY};
 use crate::load::work::Work;
 use crate::load::{self, INTERVAL};
+use crate::machine;
 use crate::sample::Sample;
+use crate::systems::Kind;
 use crate::systems::footprint::Footprint;
 use crate::systems::tercet::Tercet;
 
@@ -33,18 +35,19 @@ type Quantity = (&'static str, &'static str, fn(&Sample) -> Option<f64>);
 /// journals and caches that are still filling up.
 const SIXTHS: [&str; 6] = ["first", "second", "third", "fourth", "fifth", "last"];
 
-const QUANTITIES: [Quantity; 6] = [
+const QUANTITIES: [Quantity; 7] = [
     ("p99", "ms", |sample| Some(sample.latency?.p99_us as f64 / 1e3)),
     ("memory of frontends", "MiB", |sample| Some(sample.footprint?.frontends)),
     ("memory of workers", "MiB", |sample| Some(sample.footprint?.workers)),
     ("disk of databases", "MiB", |sample| Some(sample.footprint?.databases)),
     ("disk of write-ahead logs", "MiB", |sample| Some(sample.footprint?.wal)),
     ("disk of the archive", "MiB", |sample| Some(sample.footprint?.archive)),
+    ("probe of the machine", "µs", |sample| Some(sample.probe_ms? * 1e3)),
 ];
 
 impl Bench<'_> {
     pub(super) async fn soak(&self, report: &mut Report) -> anyhow::Result<()> {
-        let mut tercet = Tercet::production(self.place, WORKERS, FRONTENDS).await?;
+        let mut tercet = Tercet::production(self.place, self.args.workers, FRONTENDS).await?;
         let keys = self.settings.keys;
         self.progress.say(&format!("storing {keys} keys"));
         load::fill(tercet.resp(), Lasting::Load.work(keys)).await?;
@@ -71,20 +74,23 @@ impl Bench<'_> {
             report.compare(last, second, unit, None);
             report.compare(last, fourth, unit, None);
         }
-        report.timelines.push(Timeline { system: "Tercet, production, 4 workers", round: 1, intervals });
+        report.timelines.push(Timeline { system: Kind::Production.name(), round: 1, intervals });
         let checked = check_tally(tercet.resp(), increments, report).await;
         report.note("the counter", checked);
         tercet.check_durable().await?;
         tercet.end().await
     }
 
-    /// Returns what the clients saw in each interval of the run, with the cluster's footprint at the interval's end.
+    /// Returns what the clients saw in each interval of the run, with the cluster's footprint and the machine's speed
+    /// at the interval's end.
     async fn record_intervals(&self, tercet: &Tercet, clients: &Steady) -> Vec<Sample> {
         let (begun, mut intervals) = (Instant::now(), Vec::new());
         for nth in (1..).take_while(|nth| INTERVAL * (nth - 1) < self.settings.span.lasting) {
             sleep_until(begun + INTERVAL * nth).await;
             let mut sample = clients.take_interval();
             sample.footprint = Footprint::of(tercet).await.ok();
+            let probed = tokio::task::spawn_blocking(machine::probe).await;
+            sample.probe_ms = probed.ok().and_then(Result::ok).map(|time| time.as_secs_f64() * 1e3);
             if nth % INTERVALS_PER_LINE == 0 || sample.failures > 0 {
                 let figures = QUANTITIES
                     .iter()
