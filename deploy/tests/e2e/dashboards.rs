@@ -67,10 +67,9 @@ async fn every_panel_variable_and_rule_has_an_answer() {
         prometheus.wait_for(&format!("min(timestamp(up)) * 1000 > {now}")).await;
     }
     for alert in ["TargetDown", "OneMoreFailureLosesQuorum"] {
-        prometheus.wait_for(&format!("last_over_time(ALERTS{{alertname='{alert}'}}[5m])")).await;
+        prometheus.wait_for(&format!("ALERTS{{alertname='{alert}'}}")).await;
     }
-    prometheus.wait_for("last_over_time(tercet_condition[5m])").await;
-    // At once: after six seconds the ring would change, which takes long.
+    prometheus.wait_for("tercet_condition{condition='WorkerUnreachable'}").await;
     cluster.node("start", "w2").await;
     load.finish().await;
 
@@ -207,8 +206,10 @@ impl Prometheus {
         items(&answer["result"]).flat_map(|series| items(&series["values"])).any(|point| point[1] != "NaN")
     }
 
+    /// Waits until a graph of the query would show a number. A graph has a point at each whole second, so it shows a
+    /// scrape up to a second later than an instant query does.
     async fn wait_for(&self, query: &str) {
-        let holds = async || self.get("query", &[("query", query)]).await["result"].get(0).map(drop);
+        let holds = async || self.has_answer(query).await.then_some(());
         within(DEADLINE, Duration::from_millis(100), || query, holds).await;
     }
 }
