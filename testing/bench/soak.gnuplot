@@ -1,19 +1,13 @@
-# Draws the latency, the memory and the disk space of the row `soak` over time, from the file that
+# Draws the latency, the memory, the disk space and the probe of the row `soak` over time, from the file that
 # `tercet-bench --only soak --timeline` writes.
 #
 #   gnuplot -c testing/bench/soak.gnuplot soak.csv > docs/soak.svg
 
-array columns = ["p99_ms", "frontends_mib", "workers_mib", "databases_mib", "wal_mib", "archive_mib"]
+array columns = ["p99_ms", "frontends_mib", "workers_mib", "databases_mib", "wal_mib", "probe_ms"]
 array titles = ["p99 of each five seconds, ms", "Memory of the frontends, MiB", "Memory of the workers, MiB", \
-    "Tables and indexes, MiB", "Write-ahead logs, MiB", "The archive, MiB"]
+    "Tables and indexes, MiB", "Write-ahead logs, MiB", "The probe of the machine, ms"]
 
-set terminal svg size 960,540 font "sans-serif,13" background "white"
-set datafile separator comma
-set border 3 linecolor "#888888"
-set tics nomirror
-set grid ytics linecolor "#dddddd" linetype 1
-set xrange [0:*]
-set autoscale xfixmax
+load "testing/bench/style.gnuplot"
 unset key
 
 set multiplot layout 2,3 margins 0.08,0.98,0.11,0.92 spacing 0.07,0.14

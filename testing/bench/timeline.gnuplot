@@ -13,14 +13,8 @@ array colors = ["#1f5fc4", "#2a9d8f", "#c8452c"]
 array columns = [5, 7]
 array axes = ["Commands per second", "p99, ms"]
 
-set terminal svg size 960,540 font "sans-serif,13" background "white"
-set datafile separator comma
-set border 3 linecolor "#888888"
-set tics nomirror
-set grid ytics linecolor "#dddddd" linetype 1
-set xrange [0:*]
+load "testing/bench/style.gnuplot"
 set xtics 15
-set autoscale xfixmax
 
 # Returns the value of a column, or NaN if the line belongs to another row or system.
 figure(row, kind, number) = strcol(1) eq row && strcol(2) eq systems[kind] ? column(number) : NaN
