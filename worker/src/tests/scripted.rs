@@ -77,7 +77,7 @@ impl State {
         for (id, ballot, clock) in &batch.flushes {
             let partition = &mut self.partitions[id.index()];
             partition.flush = partition.flush.max(*ballot);
-            partition.vector.join(clock);
+            partition.vector.follow(&mut partition.highest, *ballot, clock);
         }
         self.batches.push(batch.rows.len());
         let rows = batch.rows.into_iter().map(|Write { place: slot, row, .. }| {
@@ -85,8 +85,7 @@ impl State {
                 return RowOutcome::Superseded { ballot: held.ballot };
             }
             let partition = &mut self.partitions[slot.0.index()];
-            partition.vector.join(&row.clock);
-            partition.highest = partition.highest.max(row.ballot);
+            partition.vector.follow(&mut partition.highest, row.ballot, &row.clock);
             self.rows.insert(slot, Row::clone(&row));
             RowOutcome::Stored
         });
