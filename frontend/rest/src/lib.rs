@@ -40,6 +40,7 @@ mod socket;
 mod sse;
 pub mod subrequest;
 mod traced;
+mod unread;
 mod upstash;
 mod v1;
 mod workers;

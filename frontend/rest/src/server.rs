@@ -28,7 +28,7 @@ use tower::ServiceExt;
 
 use super::observe::PROTOCOL;
 use super::socket::{ClientSocket, SocketMetrics};
-use super::{ANSWER_MARGIN, App, BODY_TIMEOUT_FACTOR, router};
+use super::{ANSWER_MARGIN, App, BODY_TIMEOUT_FACTOR, router, unread};
 
 /// The maximum size of the request line and headers together, in bytes. The target alone is at most 65,534
 /// bytes, above which the status is 414.
@@ -159,7 +159,7 @@ impl Server {
         let _open = OpenGauge::new(&self.clients);
         let io = TokioIo::new(ClientSocket::new(stream, self.sockets.clone()));
         let service = service_fn(|request: hyper::Request<hyper::body::Incoming>| {
-            (self.handler)(request.map(Body::new)).map(Ok::<_, Infallible>)
+            unread::answer(request.map(Body::new), |request| (self.handler)(request)).map(Ok::<_, Infallible>)
         });
         let mut connection = http1::Builder::new()
             .timer(TokioTimer::new())

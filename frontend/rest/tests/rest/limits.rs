@@ -37,6 +37,24 @@ async fn a_client_that_keeps_sending_an_oversized_body_can_read_the_refusal() {
 }
 
 #[tokio::test]
+async fn an_early_refusal_keeps_the_connection_or_announces_its_end() {
+    let gateway = small().await;
+    let post = |target, bytes| {
+        format!("POST {target} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {bytes}\r\n\r\n")
+    };
+    for (target, bytes) in [("/api/kv/k", 1_001), ("/nowhere/at/all", 60_000), ("/healthz", 60_000)] {
+        let next = "GET /healthz HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n";
+        let answers = gateway.raw([&post(target, bytes), &"v".repeat(bytes), next].concat().as_bytes()).await;
+        assert!(answers.starts_with("HTTP/1.1 4") && answers.contains("HTTP/1.1 200 "), "{answers}");
+    }
+    // The bodies never come. The first is too long to wait for.
+    for bytes in [1 << 20, 1_001] {
+        let refused = gateway.raw(post("/api/kv/k", bytes).as_bytes()).await;
+        assert!(refused.starts_with("HTTP/1.1 413 ") && refused.contains("connection: close"), "{refused}");
+    }
+}
+
+#[tokio::test]
 async fn a_chunked_body_is_refused_once_it_exceeds_the_limit() {
     let gateway = small().await;
     let chunk = || Ok::<_, std::convert::Infallible>(Frame::data(Bytes::from_static(&[b'x'; 100])));
@@ -92,7 +110,7 @@ async fn non_http_input_is_refused() {
     // An invalid chunk size ends the request in the middle of its body.
     let broken = b"POST /api/kv/k HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\nzz\r\n";
     let answer = gateway.raw(broken).await;
-    assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
+    assert!(answer.starts_with("HTTP/1.1 400 ") && answer.contains("connection: close"), "{answer}");
     gateway.get("/api/kv/k").await.problem(404, "key-not-found");
 }
 
