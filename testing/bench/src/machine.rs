@@ -74,7 +74,7 @@ pub(crate) fn idle_and_all_ticks() -> anyhow::Result<[f64; 2]> {
 /// Returns the processor time that this thread needs to send itself a fixed number of messages through a socket.
 ///
 /// A virtual machine's speed changes with its neighbours' load, and this figure shows that. It leaves out the wait for
-/// a core, so a busier cluster hardly raises it.
+/// a core, but a busy cluster can still raise it through the caches and cores that they share.
 pub(crate) fn probe() -> anyhow::Result<Duration> {
     let used = || ClockId::CLOCK_THREAD_CPUTIME_ID.now().map(Duration::from);
     let (mut sender, mut receiver) = UnixStream::pair()?;
