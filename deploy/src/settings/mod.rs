@@ -16,6 +16,7 @@ mod reference;
 mod secrets;
 pub(crate) mod sizing;
 pub(crate) mod spelling;
+pub(crate) mod threads;
 mod tls;
 pub(crate) mod worker;
 

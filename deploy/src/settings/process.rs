@@ -12,9 +12,9 @@ settings! {
     /// The settings of a frontend's or a worker's process. [`settings!`] explains the attributes.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub(crate) struct Process {
-        /// Threads that serve requests. The default is at least 1 and at most 8
+        /// Threads that serve requests. A container's limit of processors counts in full. The default is at most 8
         #[setting("threads", "N", default = "half of the cores", parse = threads)]
-        pub(crate) threads: usize = default_threads(),
+        pub(crate) threads: usize = super::threads::for_role(),
 
         /// The memory from which the caches are sized, as a size or as a share of the machine's or the container's
         /// memory
@@ -79,11 +79,4 @@ fn log_format(text: &str) -> Result<LogFormat, String> {
         "json" => Ok(LogFormat::Json),
         _ => Err("text or json".to_owned()),
     }
-}
-
-/// Returns half of the cores, from 1 to 8. Threads that compete for a core make each command dearer, and the kernel,
-/// PostgreSQL and long scripts need cores too. Beyond eight threads, a shard's mutex is the limit. See
-/// `docs/settings.md#threads`.
-fn default_threads() -> usize {
-    (std::thread::available_parallelism().map_or(1, usize::from) / 2).clamp(1, 8)
 }

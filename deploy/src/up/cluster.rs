@@ -542,6 +542,9 @@ fn role(
 ) -> Spec {
     let (exe, settings) = (exe.to_owned(), plan.settings.clone());
     args.extend(plan.tls.iter().flat_map(|tls| tls.flags(kind)));
+    if settings.set("TERCET_THREADS").is_none() {
+        args.push(flag("threads", crate::settings::threads::for_local_part()));
+    }
     let url = http::base_url(&http_address.to_string(), kind == Kind::Frontend && plan.tls.is_some());
     Spec {
         kind,
