@@ -12,14 +12,17 @@ use bytes::Bytes;
 use tercet_common::UnixMillis;
 
 use crate::aof::{self, Replay};
+use crate::command::is;
 use crate::effect::Effect;
-use crate::replication::MARK_BYTES;
+use crate::replication::{MARK_BYTES, is_wrapper};
 use crate::{Entry, Input, Part, jsonl, rdb, shown};
 
 /// The number of leading bytes of a file that are used to recognise its format, and shown if it has none that is known.
 const START_BYTES: usize = 16;
 /// The most bytes of white space that may precede the first line of a JSON file.
 const BLANK_BYTES_MAX: usize = 64 * 1024;
+/// The size of the blocks to which Dragonfly fills up its files.
+const BLOCK_BYTES: usize = 4096;
 
 pub struct Dataset {
     parts: Vec<Part>,
@@ -141,6 +144,13 @@ fn survey(
             *replayed = None
         }
         Effect::Call(_, call) => note(&mut call.keys.iter().map(|used| used.key.bytes())),
+        // The commands that follow would run in the wrong database.
+        Effect::Unknown { .. } if is(&words[0], "select") || is(&words[0], "swapdb") => {
+            bail!("its arguments are not numbers of databases")
+        }
+        Effect::Unknown { .. } if is_wrapper(words) => {
+            bail!("it is from another active replica of KeyDB: run BGREWRITEAOF, or import an RDB file")
+        }
         Effect::Unknown { keys, .. } => note(&mut keys.into_iter()),
         Effect::Flush(_) | Effect::FlushSlots(_) | Effect::Swap(..) => *replayed = None,
     }
@@ -170,6 +180,12 @@ fn read_part(
             if reader.has_indexes {
                 take(Item::SearchIndexes)?;
             }
+            if reader.is_padded {
+                let rest = input.peek(BLOCK_BYTES)?.len();
+                if rest < BLOCK_BYTES && (input.position() + rest as u64).is_multiple_of(BLOCK_BYTES as u64) {
+                    return Ok(None);
+                }
+            }
             // `redis-cli --rdb -` passes on the mark with which the server ends the transfer.
             let rest = input.peek(MARK_BYTES + 1)?;
             if rest.len() == MARK_BYTES && rest.iter().all(u8::is_ascii_hexdigit) {
@@ -177,6 +193,9 @@ fn read_part(
             }
         }
         [] | [b'*', ..] | [b'#', b'T', b'S', ..] => {}
+        _ if start.starts_with(b"user ") => {
+            bail!("at byte 0: it is an ACL file; import from the running server with --users instead")
+        }
         _ => bail!(
             "at byte 0: {} is not the start of an RDB file, an AOF or JSON lines. If it is a string from \
              REST, fetch that with `Accept: application/json`, which adds its key",

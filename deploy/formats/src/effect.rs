@@ -44,6 +44,12 @@ impl Effect {
         let Some((name, args)) = words.split_first() else { return Self::None };
         let name = name.to_ascii_lowercase();
         let name = if name == b"restore-asking" { b"restore" } else { &name[..] };
+        // This is KeyDB's expiry of a member. It fails unless the key is a hash, and the key is then named.
+        if let (b"pexpirememberat", [key, member, at]) = (name, args) {
+            let words =
+                ["hpexpireat".into(), key.clone(), at.clone(), "FIELDS".into(), "1".into(), member.clone()];
+            return Self::of(database, &words, value_bytes_max);
+        }
         if let Some(row) = ROWS.get(name) {
             return match parse(row, database, words, limits(value_bytes_max)) {
                 Ok(call) if call.only_reads() => Self::None,
@@ -69,7 +75,8 @@ impl Effect {
             }
             (b"multi" | b"exec" | b"ping" | b"replconf" | b"publish" | b"spublish", _) => Some(Self::None),
             (b"script" | b"cluster", _) => Some(Self::None),
-            // Search commands name an index, not a key.
+            // A dictionary of suggestions is a key. The other search commands name an index.
+            (b"ft.sugadd" | b"ft.sugdel", _) => None,
             _ if name.starts_with(b"ft.") || name.starts_with(b"_ft.") => Some(Self::None),
             _ => None,
         };

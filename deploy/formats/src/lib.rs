@@ -31,6 +31,8 @@ pub use self::jsonl::StreamState;
 pub use self::part::Part;
 
 const KEY_BYTES_SHOWN: usize = 200;
+/// A time before all expiry times. Passing it as the present time keeps every field of a hash.
+const BEFORE_ALL: UnixMillis = UnixMillis(i64::MIN);
 
 /// A key that was read from a source, with its database, value and expiry.
 #[derive(Clone, Debug)]

@@ -9,12 +9,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use flate2::read::MultiGzDecoder;
+use tercet_commands::rdb::file::FileError;
 use tercet_common::text;
 
 use crate::Input;
 use crate::aof::manifest;
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+const DRAGONFLY_EXTENSION: &str = "dfs";
 const MANIFEST_EXTENSION: &str = "manifest";
 /// The size limit of an AOF manifest, in bytes. It is enough for about ten thousand files.
 const MANIFEST_BYTES_MAX: u64 = 1024 * 1024;
@@ -39,6 +41,10 @@ impl Part {
         if path == "-" {
             let file = io::stdin().as_fd().try_clone_to_owned()?.into();
             return Ok(vec![Self::of_file("standard input", file).context("reading standard input")?]);
+        }
+        // Dragonfly spreads such a snapshot over several files, of which one would pass for an empty RDB file.
+        if path.extension().is_some_and(|extension| extension == DRAGONFLY_EXTENSION) {
+            return Err(FileError::Dragonfly).with_context(|| reading(path));
         }
         let paths = match manifest_at(path).with_context(|| reading(path))? {
             Some(manifest) => listed_in(&manifest).with_context(|| reading(&manifest))?,

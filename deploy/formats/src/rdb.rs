@@ -3,11 +3,14 @@
 use std::io::{BufRead, Read};
 
 use anyhow::{Context, anyhow, bail, ensure};
+use bytes::Bytes;
 use crc::{Digest, Table};
-use tercet_commands::rdb::RestoreError;
 use tercet_commands::rdb::file::{self, CHECKSUM, FileError, HEADER_BYTES, Item, VERSION_CHECKSUM};
+use tercet_commands::rdb::{Foreign, RestoreError};
+use tercet_common::value::Field;
+use tercet_common::{UnixMillis, Value};
 
-use crate::{Entry, Input, Record, shown};
+use crate::{BEFORE_ALL, Entry, Input, Record, shown};
 
 /// The most bytes by which an item of an RDB file may extend past the input read so far before it counts as
 /// damaged. No Redis string is longer, and a damaged length must not make the reader buffer the rest of the file.
@@ -21,6 +24,8 @@ pub struct Reader<'a, R> {
     value_bytes_max: usize,
     /// Whether definitions of search indexes were skipped.
     pub(crate) has_indexes: bool,
+    /// Whether the file's last block may be filled up with arbitrary bytes.
+    pub(crate) is_padded: bool,
 }
 
 impl<'a, R: Read> Reader<'a, R> {
@@ -39,6 +44,7 @@ impl<'a, R: Read> Reader<'a, R> {
             database: 0,
             value_bytes_max,
             has_indexes: false,
+            is_padded: false,
         };
         reader.consume(HEADER_BYTES);
         Ok(reader)
@@ -55,12 +61,14 @@ impl<'a, R: Read> Reader<'a, R> {
         loop {
             let database = self.database;
             match self.item()? {
-                Item::Hint | Item::StreamDatabase(_) => {}
+                // A member's expiry is left over only if its key was skipped.
+                Item::Hint | Item::StreamDatabase(_) | Item::MemberExpiry(..) => {}
+                Item::Padded => self.is_padded = true,
                 Item::SearchIndexes => self.has_indexes = true,
                 Item::Select(database) => self.database = database,
                 Item::Expiry(at) => expires_at = Some(at),
                 Item::Key(key, value) => {
-                    return Ok(Some(Entry::Record(Box::new(Record { database, key, value, expires_at }))));
+                    return self.with_member_expiries(Record { database, key, value, expires_at }).map(Some);
                 }
                 Item::ForeignKey(key, foreign) => {
                     return Ok(Some(Entry::Skipped { database, key, reason: foreign.to_string() }));
@@ -70,6 +78,19 @@ impl<'a, R: Read> Reader<'a, R> {
                 Item::End => return self.check_sum().map(|()| None),
             }
         }
+    }
+
+    /// Completes a key with the expiries of its members, which KeyDB writes behind it. Only a hash can take them.
+    fn with_member_expiries(&mut self, mut record: Record) -> anyhow::Result<Entry> {
+        while file::is_member_expiry(self.input.peek(file::MEMBER_EXPIRY_START_BYTES)?)
+            && let Item::MemberExpiry(name, at) = self.item()?
+        {
+            if !expire_member(&mut record.value, name, at) {
+                let reason = Foreign::ExpiringMembers.to_string();
+                return Ok(Entry::Skipped { database: record.database, key: record.key, reason });
+            }
+        }
+        Ok(Entry::Record(Box::new(record)))
     }
 
     /// Reads the next item of the file. An item does not state its length, so an incomplete one is parsed again with
@@ -123,5 +144,21 @@ impl<'a, R: Read> Reader<'a, R> {
         let is_right = stored == 0 || stored == self.checksum.clone().finalize();
         ensure!(is_right, "the checksum at byte {position} is wrong, so something before it is damaged");
         Ok(())
+    }
+}
+
+/// Gives a member of a collection its expiry. Returns `false` if the value cannot have that. KeyDB keeps the expiry of a
+/// member that was removed, and such an expiry is ignored.
+fn expire_member(value: &mut Value, name: Bytes, at: UnixMillis) -> bool {
+    match value {
+        Value::Hash(hash) => {
+            if let Some(field) = hash.get(&name, BEFORE_ALL) {
+                hash.insert(name, Field { expires_at: Some(at), ..field }, BEFORE_ALL);
+            }
+            true
+        }
+        Value::Set(set) => !set.contains(&name),
+        Value::SortedSet(set) => set.score(&name).is_none(),
+        _ => true,
     }
 }

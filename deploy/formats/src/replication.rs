@@ -16,7 +16,7 @@ use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use tercet_commands::rdb::file::{self, HEADER_BYTES, Item};
 
-use crate::command::{self, Error, number};
+use crate::command::{self, Error, is, number};
 use crate::effect::{Effect, is_duplicate_xadd};
 use crate::shown;
 
@@ -24,6 +24,8 @@ pub(crate) const MARK_BYTES: usize = 40;
 const LINE_BYTES_MAX: u64 = 1024;
 /// The number of bytes at the start of an RDB file that are searched for its auxiliary fields.
 const HEAD_BYTES: usize = 4096;
+/// The most active replicas of KeyDB that a command may have passed, each of which wraps it once more.
+const WRAPPERS_MAX: usize = 64;
 
 /// A point in a primary's stream of commands.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,6 +109,36 @@ impl Command {
         }
         Ok(Self { words, effect })
     }
+
+    /// Returns the commands that this [wrapper](is_wrapper) carries, each with its database. None of them is a wrapper.
+    /// `selected` is the stream's database. Returns `None` if the wrapper is damaged.
+    pub fn carried(&self, selected: u64, value_bytes_max: usize) -> Option<Vec<(u64, Self)>> {
+        let (mut carried, mut open) = (Vec::new(), vec![(selected, 0, self.words.clone())]);
+        while let Some((database, depth, words)) = open.pop() {
+            if !is_wrapper(&words) {
+                let effect = Effect::of(database, &words, value_bytes_max);
+                carried.push((database, Self { words, effect }));
+                continue;
+            }
+            let mut input = &words.get(2).filter(|_| depth < WRAPPERS_MAX)?[..];
+            let mut database = words.get(3).map_or(Some(database), |digits| number(digits))?;
+            let first = open.len();
+            while !input.is_empty() {
+                match command::read(&mut input).ok()?.0 {
+                    words if is(&words[0], "select") => database = number(words.get(1)?)?,
+                    words => open.push((database, depth + 1, words)),
+                }
+            }
+            open[first..].reverse();
+        }
+        Some(carried)
+    }
+}
+
+/// Whether this is `RREPLAY server commands [database [timestamp]]`, in which KeyDB sends all its writes if it has
+/// `active-replica yes`.
+pub fn is_wrapper(words: &[Bytes]) -> bool {
+    words.first().is_some_and(|name| is(name, "rreplay"))
 }
 
 /// The words of the next command, and how many bytes it took. An [`io::Error`] means that the connection is lost.
@@ -169,7 +201,7 @@ fn selected_database(head: &[u8]) -> Option<u64> {
     loop {
         match file::read_item(rest, version, HEAD_BYTES).ok()? {
             (Item::StreamDatabase(database), _) => return Some(database),
-            (Item::Hint | Item::SearchIndexes, len) => rest = &rest[len..],
+            (Item::Hint | Item::Padded | Item::SearchIndexes, len) => rest = &rest[len..],
             _ => return None,
         }
     }

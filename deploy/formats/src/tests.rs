@@ -1,5 +1,7 @@
 //! Tests of reading whole sources: AOFs and their replay, RDB files, JSON lines and gzip.
 
+mod other_servers;
+
 use std::io::{Cursor, Write};
 
 use flate2::Compression;
@@ -139,6 +141,16 @@ fn keys_of_unknown_commands_are_skipped_until_they_are_replaced() {
     ] {
         assert_eq!(contents(&[&aof(&format!("SET a 1; VADD v x; {script}"))]), expected, "{script}");
     }
+}
+
+#[test]
+fn no_command_of_an_aof_is_dropped_or_run_in_another_database() {
+    assert_eq!(contents(&[&aof("MULTI; SET a 1; DISCARD; SET b 2; MULTI; SET c 3; EXEC")]), "0:b=2 0:c=3");
+    assert_eq!(contents(&[&aof("FT.SUGADD words hello 1")]), "0:words?");
+    for script in ["SELECT one; SET a 1", "SELECT -1", "SELECT", "SWAPDB 0"] {
+        assert!(check(&[&aof(script)]).err().unwrap().ends_with("not numbers of databases"), "{script}");
+    }
+    assert!(check(&[b"user app on nopass +@all"]).err().unwrap().contains("--users"));
 }
 
 #[test]

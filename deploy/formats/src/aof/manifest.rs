@@ -8,20 +8,28 @@
 
 use anyhow::{Context, bail, ensure};
 
+use crate::command::number;
 use crate::shown;
 
 /// Returns the names of the files that an AOF manifest lists, in the order in which they must be read. A name that
 /// would lead out of the directory is an error.
 pub fn file_names(manifest: &[u8]) -> anyhow::Result<Vec<Vec<u8>>> {
-    let (mut base, mut increments) = (None, Vec::new());
+    let (mut base, mut increments, mut last_sequence) = (None, Vec::new(), None);
     for (line, number) in manifest.split(|byte| *byte == b'\n').zip(1..) {
         if line.trim_ascii().is_empty() || line.starts_with(b"#") {
             continue;
         }
-        let (name, kind) = file(line).with_context(|| format!("line {number} is damaged"))?;
+        let Listed { name, kind, sequence } =
+            file(line).with_context(|| format!("line {number} is damaged"))?;
         match &kind[..] {
             b"b" => ensure!(base.replace(name).is_none(), "line {number} names a second base file"),
-            b"i" => increments.push(name),
+            b"i" => {
+                // Redis refuses this too. Either order could be meant, and a file must not be replayed twice.
+                let is_in_order = sequence.is_none() || sequence > last_sequence;
+                ensure!(is_in_order, "line {number} has a `seq` that is not above the one before it");
+                last_sequence = sequence.or(last_sequence);
+                increments.push(name);
+            }
             b"h" => {}
             _ => bail!("line {number} has the unknown type {}", shown(&kind)),
         }
@@ -31,17 +39,29 @@ pub fn file_names(manifest: &[u8]) -> anyhow::Result<Vec<Vec<u8>>> {
     Ok(names)
 }
 
-/// Parses one line of the manifest into the file's name and its type (`b`, `h` or `i`).
-fn file(line: &[u8]) -> anyhow::Result<(Vec<u8>, Vec<u8>)> {
+/// One line of the manifest.
+struct Listed {
+    name: Vec<u8>,
+    /// The file's type: `b`, `h` or `i`.
+    kind: Vec<u8>,
+    sequence: Option<u64>,
+}
+
+/// Parses one line. As in Redis, fields with other names are skipped, because later versions add some.
+fn file(line: &[u8]) -> anyhow::Result<Listed> {
     let words = words(line).context("a quoted name is not well formed")?;
     let value = |name: &str| {
-        let pair = words.as_chunks().0.iter().find(|[key, _]| key == name.as_bytes());
-        pair.map(|[_, value]| value.clone()).with_context(|| format!("it has no {name}"))
+        let mut pairs = words.as_chunks().0.iter().filter(|[key, _]| key == name.as_bytes());
+        let value = pairs.next().map(|[_, value]| value.clone());
+        ensure!(pairs.next().is_none(), "it has {name} twice");
+        Ok(value)
     };
-    let name = value("file")?;
+    let name = value("file")?.context("it has no file")?;
     let is_plain = !name.contains(&b'/') && !matches!(&name[..], b"" | b"." | b"..");
     ensure!(is_plain, "{} is not the name of a file in the directory", shown(&name));
-    Ok((name, value("type")?))
+    let kind = value("type")?.context("it has no type")?;
+    let sequence = value("seq")?.map(|digits| number(&digits).context("its seq is no number")).transpose()?;
+    Ok(Listed { name, kind, sequence })
 }
 
 fn words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
@@ -97,6 +117,12 @@ mod tests {
             ("file a type b\nfile b se", "line 2 is damaged: it has no type"),
             ("file \"a type i", "line 1 is damaged: a quoted name is not well formed"),
             ("file ../a type i", "line 1 is damaged: \"../a\" is not the name of a file in the directory"),
+            ("file a type i file b", "line 1 is damaged: it has file twice"),
+            ("file a type i seq x", "line 1 is damaged: its seq is no number"),
+            (
+                "file a type i seq 2\nfile b type i seq 1",
+                "line 2 has a `seq` that is not above the one before it",
+            ),
             ("file a type x", "line 1 has the unknown type \"x\""),
         ] {
             assert_eq!(format!("{:#}", file_names(manifest.as_bytes()).unwrap_err()), expected);

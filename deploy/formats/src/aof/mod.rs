@@ -44,6 +44,9 @@ pub(crate) fn read(
             transaction_start.get_or_insert(position);
         } else if is(&words[0], "exec") {
             transaction_start = None;
+        } else if is(&words[0], "discard") {
+            transaction_start = None;
+            queued.clear();
         } else if !is_duplicate_xadd(&words) {
             queued.push((position, words));
         }

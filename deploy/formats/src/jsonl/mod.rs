@@ -19,10 +19,7 @@ use tercet_common::{UnixMillis, Value, text};
 use self::document::UrlText;
 use self::stream::Id;
 pub use self::stream::StreamState;
-use crate::{Entry, Input, Record, shown};
-
-/// A time before all expiry times. Passing it as the present time keeps every field of a hash.
-const BEFORE_ALL: UnixMillis = UnixMillis(i64::MIN);
+use crate::{BEFORE_ALL, Entry, Input, Record, shown};
 
 /// The range of expiry times that are evidently in seconds instead of milliseconds. Read as seconds, they lie between
 /// the years 2001 and 5138. Read as milliseconds, they lie before 1974.

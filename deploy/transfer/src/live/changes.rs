@@ -7,9 +7,10 @@ use redis::{Cmd, cmd};
 use tercet_commands::parse_i64;
 use tercet_common::UnixMillis;
 use tercet_formats::effect::Effect;
-use tercet_formats::replication::{Command, Position};
+use tercet_formats::replication::{Command, Position, is_wrapper};
 
 use super::skew::Skew;
+use crate::VALUE_BYTES_MAX;
 
 /// The most bytes of edit commands that are kept between two rounds. Beyond that, only the names of changed keys are
 /// kept, and those keys are copied whole.
@@ -74,6 +75,20 @@ impl Edit {
 impl Changes {
     /// Notes a command of the replication stream, which ends at `position`.
     pub(super) fn note(&mut self, command: &Command, position: &Position) {
+        if !is_wrapper(&command.words) {
+            return self.note_in(position.database, command, position.offset);
+        }
+        match command.carried(position.database, VALUE_BYTES_MAX) {
+            Some(carried) => {
+                carried
+                    .iter()
+                    .for_each(|(database, command)| self.note_in(*database, command, position.offset));
+            }
+            None => self.note_gap(),
+        }
+    }
+
+    fn note_in(&mut self, selected: u64, command: &Command, offset: u64) {
         match command.effect {
             Effect::Flush(database) => drop(self.emptied.insert(database)),
             Effect::FlushSlots(_) => drop(self.emptied.insert(None)),
@@ -83,8 +98,8 @@ impl Changes {
             }
             _ => {}
         }
-        let mut edit = edit(command, position.offset).filter(|_| self.edit_bytes < EDIT_BYTES_MAX);
-        for name in command.effect.written_keys(position.database) {
+        let mut edit = edit(command, offset).filter(|_| self.edit_bytes < EDIT_BYTES_MAX);
+        for name in command.effect.written_keys(selected) {
             match (self.keys.entry(name).or_insert(Change::Edits(Vec::new())), edit.take()) {
                 (Change::Edits(edits), Some(edit)) => {
                     self.edit_bytes += edit.command.len() + EDIT_OVERHEAD_BYTES;

@@ -145,6 +145,10 @@ impl<'a> Reader<'a> {
         }
     }
 
+    pub(super) fn skip_numbers(&mut self, count: u64) -> Result<(), RestoreError> {
+        (0..count).try_for_each(|_| self.number().map(drop))
+    }
+
     fn size(&mut self) -> Result<usize, RestoreError> {
         usize::try_from(self.number()?).map_err(|_| RestoreError::Format)
     }

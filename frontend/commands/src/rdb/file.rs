@@ -11,7 +11,7 @@ use tercet_common::{UnixMillis, Value};
 
 use super::codec::{Reader, push_number, push_string};
 use super::functions::{self, FUNCTION};
-use super::{CRC64, Foreign, RestoreError, VERSION_VALKEY, foreign, kind, read, unseal, write};
+use super::{CRC64, Foreign, RestoreError, VERSION_VALKEY, foreign, forks, kind, read, unseal, write};
 use crate::parse_i64;
 
 pub static CHECKSUM: Crc<u64, Table<16>> = CRC64;
@@ -21,6 +21,16 @@ pub const VERSION_MIN: u16 = write::VERSION_9;
 /// The first RDB version whose files end with a checksum.
 pub const VERSION_CHECKSUM: u16 = 5;
 
+/// The hint of Redis Enterprise about how long the next key has been in memory.
+const ENTERPRISE_AGE: u8 = 107;
+const ENTERPRISE_SLOT: u8 = 121;
+/// The first opcode of Dragonfly's own snapshot format, whose files begin like RDB files.
+const DRAGONFLY_FIRST: u8 = 200;
+const DRAGONFLY_LAST: u8 = 240;
+/// Dragonfly's flags of the next key, in four bytes.
+const DRAGONFLY_FLAGS: u8 = 220;
+/// The flag that announces four more bytes, with the key's flags for Memcached clients.
+const DRAGONFLY_HAS_MEMCACHED_FLAGS: i64 = 2;
 const VALKEY_SLOT_IMPORT: u8 = 243;
 const SLOT_INFO: u8 = 244;
 const MODULE_AUX: u8 = 247;
@@ -37,6 +47,12 @@ pub const END: u8 = 255;
 /// does not know.
 const AUX_MEDIA_TYPE: &[u8] = b"tercet-media-type";
 const AUX_STREAM_DATABASE: &[u8] = b"repl-stream-db";
+const AUX_DRAGONFLY_VERSION: &[u8] = b"df-ver";
+/// The first of the two auxiliary fields in which KeyDB stores the expiry of a member.
+const AUX_MEMBER: &[u8] = b"keydb-subexpire-key";
+const AUX_MEMBER_EXPIRY: &[u8] = b"keydb-subexpire-when";
+/// The number of bytes that [`is_member_expiry`] needs.
+pub const MEMBER_EXPIRY_START_BYTES: usize = 2 + AUX_MEMBER.len();
 
 /// One item of an RDB file: a key with its value, or a record about the keys or the file.
 #[derive(Debug)]
@@ -46,6 +62,8 @@ pub enum Item {
     /// The next key in the file expires at this time.
     Expiry(UnixMillis),
     Key(Bytes, Value),
+    /// This member of the key that came last expires at this time. Only KeyDB writes it.
+    MemberExpiry(Bytes, UnixMillis),
     /// A key whose value was skipped because Tercet does not have its type, with the name of the key and that
     /// type.
     ForeignKey(Bytes, Foreign),
@@ -58,6 +76,8 @@ pub enum Item {
     StreamDatabase(u64),
     /// Definitions of search indexes, in the format of a module.
     SearchIndexes,
+    /// The file was written by Dragonfly, which may fill up its last block with arbitrary bytes.
+    Padded,
     /// Statistics and the like, which say nothing about the data.
     Hint,
     End,
@@ -67,6 +87,8 @@ pub enum Item {
 pub enum FileError {
     #[error("it has the RDB type {0}, which Tercet does not know")]
     UnknownType(u8),
+    #[error("it is in Dragonfly's own format: run `SAVE RDB` there, or import from the running server")]
+    Dragonfly,
     #[error("it ends at least {missing} bytes too early")]
     Short { missing: usize },
     #[error(transparent)]
@@ -101,8 +123,13 @@ pub fn read_item(bytes: &[u8], version: u16, bytes_max: usize) -> Result<(Item, 
 
 /// Returns the name of the key at the start of `bytes`, whatever its value is like.
 pub fn key_of_item(bytes: &[u8]) -> Option<Bytes> {
-    let (_, rest) = bytes.split_first().filter(|(kind, _)| **kind < kind::KEY_METADATA)?;
+    let (_, rest) = bytes.split_first().filter(|(kind, _)| **kind < ENTERPRISE_AGE)?;
     Reader::new(rest, KEY_BYTES_MAX).string().ok()
+}
+
+/// Whether the item at the start of `bytes` is an [`Item::MemberExpiry`], so that the key before it is not complete.
+pub fn is_member_expiry(bytes: &[u8]) -> bool {
+    bytes.strip_prefix(&[AUX, AUX_MEMBER.len() as u8]).is_some_and(|name| name.starts_with(AUX_MEMBER))
 }
 
 fn item(input: &mut Reader<'_>, version: u16) -> Result<Item, FileError> {
@@ -112,11 +139,21 @@ fn item(input: &mut Reader<'_>, version: u16) -> Result<Item, FileError> {
         EXPIRY_SECONDS => Item::Expiry(UnixMillis(input.bytes.integer::<4>()? * 1000)),
         EXPIRY_MILLIS => Item::Expiry(UnixMillis(input.bytes.integer::<8>()?)),
         FUNCTION => Item::Library(input.string()?),
-        IDLE => skip_numbers(input, 1)?,
+        IDLE | ENTERPRISE_AGE | ENTERPRISE_SLOT => skip_numbers(input, 1)?,
         RESIZE => skip_numbers(input, 2)?,
         SLOT_INFO => skip_numbers(input, 3)?,
         FREQUENCY => input.bytes.byte().map(|_| Item::Hint)?,
-        AUX => auxiliary(&input.blob()?, input.string()?),
+        AUX => match (input.blob()?, input.string()?) {
+            (name, member) if *name == *AUX_MEMBER => Item::MemberExpiry(member, member_expiry(input)?),
+            (name, value) => auxiliary(&name, value),
+        },
+        DRAGONFLY_FLAGS if version == forks::VERSION => {
+            if input.bytes.integer::<4>()? & DRAGONFLY_HAS_MEMCACHED_FLAGS != 0 {
+                input.bytes.take(4)?;
+            }
+            Item::Hint
+        }
+        DRAGONFLY_FIRST..=DRAGONFLY_LAST if version == forks::VERSION => return Err(FileError::Dragonfly),
         MODULE_AUX => {
             let is_search = SEARCH_TYPES.contains(&&*foreign::module_type_name(input.number()?));
             // Without an index, the module's data is at most a count, and has no strings.
@@ -142,6 +179,7 @@ fn item(input: &mut Reader<'_>, version: u16) -> Result<Item, FileError> {
 fn auxiliary(name: &[u8], value: Bytes) -> Item {
     match name {
         AUX_MEDIA_TYPE => Item::MediaType(value),
+        AUX_DRAGONFLY_VERSION => Item::Padded,
         AUX_STREAM_DATABASE => parse_i64(&value)
             .and_then(|number| number.try_into().ok())
             .map_or(Item::Hint, Item::StreamDatabase),
@@ -149,8 +187,16 @@ fn auxiliary(name: &[u8], value: Bytes) -> Item {
     }
 }
 
+/// Reads the auxiliary field with a member's expiry, which must follow the one with its name.
+fn member_expiry(input: &mut Reader<'_>) -> Result<UnixMillis, RestoreError> {
+    if input.bytes.byte()? != AUX || *input.blob()? != *AUX_MEMBER_EXPIRY {
+        return Err(RestoreError::Format);
+    }
+    parse_i64(&input.blob()?).map(UnixMillis).ok_or(RestoreError::Format)
+}
+
 fn skip_numbers(input: &mut Reader<'_>, count: u64) -> Result<Item, RestoreError> {
-    (0..count).try_for_each(|_| input.number().map(drop)).map(|()| Item::Hint)
+    input.skip_numbers(count).map(|()| Item::Hint)
 }
 
 /// Returns the value in a reply to DUMP. Unlike RESTORE this takes every version, as [`version`] does.

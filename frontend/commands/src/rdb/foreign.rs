@@ -13,8 +13,11 @@ const VERSION_BITS: usize = 10;
 pub enum Foreign {
     #[error("its type {0} belongs to a Redis module")]
     Module(String),
-    #[error("it is an array, a type that Tercet does not have")]
-    Array,
+    #[error("it is {0}, a type that Tercet does not have")]
+    Type(&'static str),
+    /// A set or sorted set of KeyDB or Dragonfly. Without their expiries, its members would stay for good.
+    #[error("some of its members expire, which in Tercet only the fields of a hash can")]
+    ExpiringMembers,
 }
 
 pub(super) fn module_type_name(id: u64) -> String {

@@ -59,12 +59,15 @@ pub(super) fn read(module_id: u64, input: &mut Reader<'_>) -> Result<Json, Resto
         _ => return Err(RestoreError::Format),
     }
     field(input, END)?;
-    let text = std::str::from_utf8(&json)
-        .ok()
-        .and_then(|json| Text::parse(json).ok())
-        .ok_or(RestoreError::Format)?;
-    if text.as_bytes().len() > input.max() {
-        return Err(RestoreError::TooLarge { max: input.max() });
+    of_text(&json, input.max())
+}
+
+/// Parses the text of a document, which may take at most `max` bytes as Tercet writes it.
+pub(super) fn of_text(json: &[u8], max: usize) -> Result<Json, RestoreError> {
+    let text =
+        std::str::from_utf8(json).ok().and_then(|json| Text::parse(json).ok()).ok_or(RestoreError::Format)?;
+    if text.as_bytes().len() > max {
+        return Err(RestoreError::TooLarge { max });
     }
     Ok(Json::new(text))
 }

@@ -9,14 +9,15 @@
 //! ```
 //!
 //! Redis has had many ways to write each type of value. All that Redis up to 8.8 and Valkey up
-//! to 9.1 write are read ([`read`]); the plainest is written ([`write`]), which the most versions
-//! read. The format is described in "RDB file format" (rdb.fnordig.de) and by Redis's `rdb.h`.
+//! to 9.1 write are read ([`read`]), and those of KeyDB and Dragonfly ([`forks`]); the plainest is written
+//! ([`write`]), which the most versions read. The format is described in "RDB file format" (rdb.fnordig.de) and by Redis's `rdb.h`.
 
 mod bloom;
 mod cbor;
 mod codec;
 pub mod file;
 mod foreign;
+mod forks;
 mod functions;
 mod intset;
 mod json;
@@ -73,7 +74,7 @@ pub fn dump(value: &Value) -> Bytes {
 
 /// Whether a payload may hold the value of a module, such as a JSON document.
 pub(crate) fn is_of_module(payload: &[u8]) -> bool {
-    matches!(payload.first(), Some(&(kind::MODULE | kind::KEY_METADATA)))
+    matches!(payload.first(), Some(&(kind::MODULE | kind::KEY_METADATA | forks::DRAGONFLY_JSON)))
 }
 
 fn seal(mut payload: Vec<u8>, version: u16) -> Bytes {

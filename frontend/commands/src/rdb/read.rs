@@ -8,7 +8,8 @@ use super::codec::Reader;
 use super::file::FileError;
 use super::foreign::{self, Foreign};
 use super::{
-    BEFORE_ALL, RestoreError, VERSION_VALKEY, bloom, intset, json, kind, listpack, stream, ziplist, zipmap,
+    BEFORE_ALL, RestoreError, VERSION_VALKEY, bloom, forks, intset, json, kind, listpack, stream, ziplist,
+    zipmap,
 };
 use crate::{double, parse_i64};
 
@@ -24,7 +25,8 @@ const SCORE_INFINITE: u8 = 254;
 const SCORE_MINUS_INFINITE: u8 = 255;
 
 /// Decodes the value in `body`, which is a DUMP payload without its trailing version and checksum. The
-/// decoded value may take at most `bytes_max` bytes.
+/// decoded value may take at most `bytes_max` bytes. As in Redis, bytes behind the value are ignored: KeyDB puts a
+/// timestamp there.
 pub(super) fn payload(body: &[u8], version: u16, bytes_max: usize) -> Result<Value, FileError> {
     let mut input = Reader::new(body, bytes_max);
     let mut kind = input.bytes.byte()?;
@@ -33,14 +35,13 @@ pub(super) fn payload(body: &[u8], version: u16, bytes_max: usize) -> Result<Val
         kind = input.bytes.byte()?;
     }
     check_kind(kind, version)?;
-    let value = value(kind, version, &mut input)??;
-    if input.bytes.is_empty() { Ok(value) } else { Err(RestoreError::Format.into()) }
+    Ok(value(kind, version, &mut input)??)
 }
 
 pub(super) fn check_kind(kind: u8, version: u16) -> Result<(), FileError> {
     let last = if version >= VERSION_VALKEY { kind::VALKEY_HASH_2 } else { kind::ARRAY };
     let is_known = kind <= kind::ZSET_2 || kind == kind::MODULE || (kind::HASH_ZIPMAP..=last).contains(&kind);
-    if is_known { Ok(()) } else { Err(FileError::UnknownType(kind)) }
+    if is_known || forks::has_kind(kind, version) { Ok(()) } else { Err(FileError::UnknownType(kind)) }
 }
 
 /// Reads a value of the RDB type `kind`, from the bytes that follow the type byte. A value of a type that
@@ -73,8 +74,8 @@ pub(super) fn value(
             Value::Stream(stream::read(kind, input)?.into())
         }
         kind::MODULE => return module_value(input),
-        kind::ARRAY => return foreign::skip_array(input).map(|()| Err(Foreign::Array)),
-        _ => return Err(RestoreError::Format),
+        kind::ARRAY => return foreign::skip_array(input).map(|()| Err(Foreign::Type("an array"))),
+        _ => return forks::value(kind, input),
     }))
 }
 
@@ -148,7 +149,7 @@ fn grouped<const N: usize>(items: &[Bytes]) -> Result<&[[Bytes; N]], RestoreErro
 
 /// Rejects a payload that names a member twice. `earlier` is the previous entry that inserting the member has
 /// returned.
-fn once<T>(earlier: Option<T>) -> Result<(), RestoreError> {
+pub(super) fn once<T>(earlier: Option<T>) -> Result<(), RestoreError> {
     if earlier.is_none() { Ok(()) } else { Err(RestoreError::Format) }
 }
 

@@ -42,7 +42,6 @@ fn damaged_values_are_refused() {
         &b""[..],
         b"\x00",
         b"\x00\x02v",
-        b"\x00\x01vw",
         b"\x00\x82",
         b"\x00\xc4",
         b"\x00\xc2\x01",
@@ -210,7 +209,9 @@ fn module_metadata_of_a_key_is_dropped() {
 fn values_of_types_that_tercet_lacks_are_named() {
     let array = b"\x1c\x03\x01\x02\x00\x03\x01a\x01\x01\x0c\0\0\0\0\0\0\0\x02\x02\0\0\0\0\0\0\xf8?";
     let vectors = b"\x07\x81\xbd\xe7-\xa2\xbb\x1e\xb4\x00\x02\x01\x05\x01e\x00";
-    for (body, foreign) in [(&array[..], Foreign::Array), (vectors, Foreign::Module("vectorset".into()))] {
+    for (body, foreign) in
+        [(&array[..], Foreign::Type("an array")), (vectors, Foreign::Module("vectorset".into()))]
+    {
         assert_eq!(file::read_dump(&sealed(body, 14), MAX), Err(foreign.into()));
         assert_eq!(restored(body, MAX), Err(RestoreError::Format));
     }
@@ -318,9 +319,10 @@ proptest! {
     }
 
     #[test]
-    fn no_payload_panics(kind in 0_u8..30, body in vec(any::<u8>(), 0..60), small in vec(0_u8..4, 0..60)) {
+    fn no_payload_panics(kind in 0_u8..70, body in vec(any::<u8>(), 0..60), small in vec(0_u8..4, 0..60)) {
         for body in [body, small] {
             let _ = restored(&[&[kind][..], &body].concat(), MAX);
+            let _ = file::read_dump(&sealed(&[&[kind][..], &body].concat(), forks::VERSION), MAX);
             // Tries the same bytes as a packed encoding with a valid header.
             let len = body.len() as u8 + 6;
             let _ = restored(&[&[kind, len, len, 0, 0, 0, 1, 0], &body[..]].concat(), MAX);

@@ -52,5 +52,8 @@ pub(super) fn replication(mut input: &[u8]) {
     while let Ok(command) = Command::read(&mut input, &mut position, VALUE_BYTES_MAX) {
         assert_eq!(position.offset, start.saturating_add((len - input.len()) as u64));
         assert!(command.effect.written_keys(position.database).len() < command.words.len());
+        for (_, carried) in command.carried(position.database, VALUE_BYTES_MAX).unwrap_or_default() {
+            assert!(!replication::is_wrapper(&carried.words));
+        }
     }
 }
