@@ -174,3 +174,18 @@ async fn rules_of_a_redis_setup_may_name_what_tercet_lacks() {
     assert!(client.answer("ACL GETUSER tester").await.contains(&format!("-@all {RULES} ")));
     client.play("AUTH tester x => OK \n DEBUG SLEEP 0 => OK \n DEBUG OBJECT k => -NOPERM…").await;
 }
+
+#[tokio::test]
+async fn rules_about_what_only_other_servers_have_are_kept_and_allow_nothing() {
+    const RULES: &str =
+        "+get -vadd +vsim -@array +@timeseries +ts.add -hotkeys|get +client|capa -ft.config|set";
+    let server = TestServer::new();
+    let mut client = server.connect();
+    client.ok(&format!("ACL SETUSER tester on nopass ~* {RULES}")).await;
+    for rule in ["-flushal", "-@dangerus", "-json.dell", "-ts.", "+@array|get"] {
+        client.play(&format!("ACL SETUSER tester {rule} => -ERR Error in ACL SETUSER modifier…")).await;
+    }
+    let mut client = server.restarted().connect();
+    assert!(client.answer("ACL GETUSER tester").await.contains(&format!("-@all {RULES} ")));
+    client.play("AUTH tester x => OK \n GET k => nil \n SET k v => -NOPERM… \n CLIENT ID => -NOPERM…").await;
+}

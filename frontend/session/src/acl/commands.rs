@@ -4,34 +4,9 @@ use std::collections::BTreeSet;
 
 use tercet_commands::{Category, Property};
 
+use super::missing::is_missing;
 use super::{RuleError, is_word};
 use crate::command::table::{Entry, TABLE};
-
-/// The commands of Redis 7.2 that Tercet lacks. A rule may name them, so that users from a Redis setup are accepted
-/// as they are. Such a rule is kept and listed, but allows nothing.
-const MISSING: &[&str] = &[
-    "cluster|addslots",
-    "cluster|addslotsrange",
-    "cluster|bumpepoch",
-    "cluster|count-failure-reports",
-    "cluster|delslots",
-    "cluster|delslotsrange",
-    "cluster|failover",
-    "cluster|flushslots",
-    "cluster|forget",
-    "cluster|links",
-    "cluster|meet",
-    "cluster|replicate",
-    "cluster|reset",
-    "cluster|saveconfig",
-    "cluster|set-config-epoch",
-    "cluster|setslot",
-    "failover",
-    "migrate",
-    "module|load",
-    "module|loadex",
-    "module|unload",
-];
 
 /// Whether Redis has subcommands for this command, so that a rule cannot name any other first argument. DEBUG and
 /// the commands of modules, such as JSON.DEBUG, have them only in Tercet.
@@ -88,12 +63,11 @@ impl Commands {
             return Ok(());
         }
         let set = |entry: &Entry| self.grants[entry.id] = Grant::new(is_allowed);
-        if let Some(category) = name.strip_prefix(b"@") {
-            let category = Category::named(category).ok_or(RuleError::UnknownCommand)?;
+        if let Some(category) = name.strip_prefix(b"@").and_then(Category::named) {
             TABLE.entries().iter().filter(|entry| entry.spec.is_in(category)).for_each(set);
         } else if let Some(entry) = TABLE.find(name) {
             entry.subcommands(&TABLE).chain([entry]).for_each(set);
-        } else if !MISSING.iter().any(|missing| missing.as_bytes() == name) {
+        } else if !is_missing(name) {
             if !is_allowed {
                 return Err(RuleError::UnknownCommand);
             }

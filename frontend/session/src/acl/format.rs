@@ -104,7 +104,7 @@ user default off sanitize-payload resetchannels -@all";
         assert_eq!(default(Some(hash(b"y"))), User::unrestricted(Some(hash(b"y"))));
     }
 
-    const RULE: &str = r"\(?(on|nopass|(~|%R~|%W~|%|&|>|<|#)[*a) \n]{0,2}|[+-](@all|@fast|@admin|select|config)(\|(get|1| ))?|.{0,3})\)?";
+    const RULE: &str = r"\(?(on|nopass|(~|%R~|%W~|%|&|>|<|#)[*a) \n]{0,2}|[+-](@all|@fast|@admin|@array|vadd|ts\.|select|config)(\|(get|1| ))?|.{0,3})\)?";
 
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(7), ..ProptestConfig::with_cases(200) })]

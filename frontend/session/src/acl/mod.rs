@@ -11,6 +11,7 @@
 mod commands;
 mod format;
 pub mod log;
+mod missing;
 mod request;
 mod selector;
 mod user;
@@ -19,7 +20,7 @@ mod users;
 pub(crate) use self::format::Directory;
 pub use self::format::stored_lines;
 pub use self::request::{Denial, Request, Rights};
-pub(crate) use self::user::User;
+pub use self::user::User;
 pub use self::users::DIAGNOSTIC_WAIT;
 pub use self::users::{Account, Users};
 

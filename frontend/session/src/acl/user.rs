@@ -41,6 +41,12 @@ impl User {
         }
     }
 
+    /// The user that ACL SETUSER makes of a new one with these arguments.
+    pub fn with_rules(args: &[Bytes]) -> Result<Self, CommandError> {
+        let mut user = Self::default();
+        user.apply_all(args).map(|()| user)
+    }
+
     /// Applies the arguments of ACL SETUSER. After an error the user is partly changed.
     pub(crate) fn apply_all(&mut self, args: &[Bytes]) -> Result<(), CommandError> {
         let mut args = args.iter();
@@ -107,15 +113,24 @@ impl User {
     }
 
     /// Whether a client may log in with this password, or without one.
-    pub(super) fn admits(&self, password: Option<&[u8]>) -> bool {
+    pub fn admits(&self, password: Option<&[u8]>) -> bool {
         let is_known = |hash: String| {
             self.password_hashes.iter().any(|known| known.as_bytes().ct_eq(hash.as_bytes()).into())
         };
         self.is_enabled && (self.takes_any_password || password.map(hash).is_some_and(is_known))
     }
 
-    pub(super) fn is_unrestricted(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
+        self.is_enabled
+    }
+
+    pub fn is_unrestricted(&self) -> bool {
         self.root.is_unrestricted()
+    }
+
+    /// Whether both users have the same rules for commands, keys and channels, however they log in.
+    pub fn has_rules_of(&self, other: &Self) -> bool {
+        self.root == other.root && self.selectors == other.selectors
     }
 
     pub(crate) fn check(&self, request: &Request<'_>) -> Result<(), Denial> {
