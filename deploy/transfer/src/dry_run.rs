@@ -4,19 +4,24 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::process::ExitCode;
 
-use redis::{Value, cmd};
+use bytes::Bytes;
+use redis::{Cmd, Value, cmd};
 use serde::Serialize;
 use tercet_cli::output;
-use tercet_common::{Row, UnixMillis};
-use tercet_formats::Entry;
+use tercet_common::Row;
+use tercet_formats::{Entry, Record};
+use tercet_session::check_library;
 
 use super::fit::Fit;
-use super::import::Origin;
-use super::key_name;
+use super::import::{Origin, preflight};
+use super::protection::{Copying, Side};
+use super::{key_name, live};
 use crate::client::Client;
 
 /// The most refused keys that a dry run lists by name. Further ones are only counted.
 const LISTED_MAX: usize = 10_000;
+/// The most keys that the cluster is asked about in one pipeline.
+const BATCH_KEYS: usize = 1000;
 /// The commands that Redis servers send to each other. They are not reported as missing, because no application uses
 /// them.
 const INTERNAL_COMMANDS: [&str; 4] = ["psync", "replconf", "restore-asking", "sync"];
@@ -30,22 +35,42 @@ pub(super) struct Plan {
     pub(super) exceeded_limit: Option<u64>,
     expired: u64,
     libraries: u64,
+    pub(super) users: u64,
     pub(super) refused: u64,
     /// A message with the reason for each of the first [`LISTED_MAX`] refused items.
     pub(super) refusals: Vec<String>,
     /// The source's number of calls of each command that the cluster lacks. `None` for a file.
     pub(super) missing_commands: Option<BTreeMap<String, u64>>,
+    /// The warnings with which the import would begin.
+    pub(super) warnings: Vec<String>,
 }
 
-pub(super) fn plan(mut origin: Origin, cluster: &mut Client) -> anyhow::Result<Plan> {
-    let (mut plan, fit) = (Plan::default(), Fit::of(cluster));
+pub(super) fn plan(mut origin: Origin, cluster: &mut Client, copying: Copying) -> anyhow::Result<Plan> {
+    let (mut plan, side) = (Plan::default(), Side::of(cluster)?);
     if let Origin::Live(source) = &mut origin {
+        plan.warnings = live::rehearse(source, cluster)?;
+        plan.warnings.extend(preflight(source, cluster, copying)?);
         plan.missing_commands = Some(missing(source.command_calls()?, cluster)?);
+        if copying != Copying::NoUsers {
+            for user in source.users()?.iter().filter(|user| !user.is_default() && !side.is_own(user)) {
+                match &user.rules {
+                    Ok(_) => plan.users += 1,
+                    Err(reason) => plan.refuse(&user.label(), reason),
+                }
+            }
+        }
     }
-    let unfinished = origin.read(&mut cluster.another(), |entry| {
-        plan.count(entry, &fit, cluster.now()?);
-        Ok(())
-    })?;
+    let takes_writes = cluster.info("replication")?.get("tercet_role").is_none_or(|role| role == "primary");
+    let mut rehearsal = Rehearsal {
+        plan,
+        fit: Fit::of(cluster),
+        may_be_refused: !takes_writes || !side.allows_everything(),
+        cluster: cluster.another(),
+        batch: Vec::new(),
+    };
+    let unfinished = origin.read(cluster, |entry| rehearsal.entry(entry))?;
+    rehearsal.flush()?;
+    let mut plan = rehearsal.plan;
     if let Some(unfinished) = unfinished {
         plan.refuse("the end of the AOF", unfinished);
     }
@@ -60,23 +85,82 @@ fn missing(mut calls: BTreeMap<String, u64>, cluster: &mut Client) -> anyhow::Re
     Ok(calls.into_iter().zip(rows).filter(|(_, row)| *row == Value::Nil).map(|(calls, _)| calls).collect())
 }
 
-impl Plan {
-    fn count(&mut self, entry: Entry, fit: &Fit, now: UnixMillis) {
+/// Stands in for the loader.
+struct Rehearsal {
+    plan: Plan,
+    fit: Fit,
+    cluster: Client,
+    /// Whether the cluster has to be asked about each key, because it or its user does not take all writes.
+    may_be_refused: bool,
+    /// The keys that fit, and are not counted yet. All are of one database.
+    batch: Vec<Fitting>,
+}
+
+struct Fitting {
+    database: u64,
+    key: Bytes,
+    bytes: u64,
+    is_string: bool,
+}
+
+impl Fitting {
+    /// The command that would store the key, with a mistake that keeps it from running.
+    fn spoilt_command(&self) -> Cmd {
+        let (name, ttl) = if self.is_string { ("SET", None) } else { ("RESTORE", Some(0)) };
+        cmd(name).arg(&self.key[..]).arg(ttl).arg("").arg("DRY-RUN").clone()
+    }
+}
+
+impl Rehearsal {
+    fn entry(&mut self, entry: Entry) -> anyhow::Result<()> {
+        let now = self.cluster.now()?;
         match entry {
-            Entry::Record(record) if record.has_expired(now) => self.expired += 1,
-            Entry::Record(record) => match fit.check(&record, now) {
-                Ok(()) => {
-                    self.keys += 1;
-                    self.bytes += (record.key.len() + record.value.stored_len()) as u64;
-                }
-                Err(fit_error) => self.refuse(&key_name(record.database, &record.key), fit_error),
+            Entry::Record(record) if record.has_expired(now) => self.plan.expired += 1,
+            Entry::Record(record) => match self.fit.check(&record, now) {
+                Ok(()) => self.record(*record)?,
+                Err(fit_error) => self.plan.refuse(&key_name(record.database, &record.key), fit_error),
             },
-            Entry::Skipped { database, key, reason } => self.refuse(&key_name(database, &key), reason),
-            Entry::Library(_) => self.libraries += 1,
+            Entry::Skipped { database, key, reason } => self.plan.refuse(&key_name(database, &key), reason),
+            Entry::Library(text) => {
+                let empty = cmd("FUNCTION").arg("LOAD").arg("").clone();
+                let obstacle = if self.may_be_refused { self.cluster.obstacle(&empty)? } else { None };
+                match obstacle.map_or_else(|| check_library(text), |refusal| Err(refusal.to_string())) {
+                    Ok(()) => self.plan.libraries += 1,
+                    Err(reason) => self.plan.refuse("a function library", reason),
+                }
+            }
             Entry::MediaType(_) => {}
         }
+        Ok(())
     }
 
+    fn record(&mut self, Record { database, key, value, .. }: Record) -> anyhow::Result<()> {
+        if self.batch.len() >= BATCH_KEYS || self.batch.last().is_some_and(|last| last.database != database) {
+            self.flush()?;
+        }
+        let (bytes, is_string) =
+            (key.len() + value.stored_len(), matches!(value, tercet_common::Value::String(_)));
+        self.batch.push(Fitting { database, key, bytes: bytes as u64, is_string });
+        Ok(())
+    }
+
+    fn flush(&mut self) -> anyhow::Result<()> {
+        let (batch, mut obstacles) = (std::mem::take(&mut self.batch), Vec::new().into_iter());
+        if let Some(first) = batch.first().filter(|_| self.may_be_refused) {
+            let commands = Vec::from_iter(batch.iter().map(Fitting::spoilt_command));
+            obstacles = self.cluster.obstacles(first.database, &commands)?.into_iter();
+        }
+        for Fitting { database, key, bytes, .. } in batch {
+            match obstacles.next().flatten() {
+                Some(refusal) => self.plan.refuse(&key_name(database, &key), refusal),
+                None => (self.plan.keys, self.plan.bytes) = (self.plan.keys + 1, self.plan.bytes + bytes),
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Plan {
     fn refuse(&mut self, what: &str, reason: impl fmt::Display) {
         self.refused += 1;
         if self.refusals.len() < LISTED_MAX {
@@ -97,6 +181,7 @@ impl Plan {
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.refusals.iter().try_for_each(|line| writeln!(f, "{line}"))?;
+        self.warnings.iter().try_for_each(|line| writeln!(f, "warning: {line}"))?;
         for (name, calls) in self.missing_commands.iter().flatten() {
             writeln!(
                 f,
@@ -110,8 +195,10 @@ impl fmt::Display for Plan {
         write!(f, "would load {} keys of about {}", self.keys, indicatif::HumanBytes(self.bytes))?;
         let others = [
             ("function libraries", self.libraries),
+            ("users", self.users),
             ("already expired", self.expired),
             ("NOT LOADED", self.refused),
+            ("WARNINGS", self.warnings.len() as u64),
         ];
         super::write_counts(f, &others)
     }

@@ -1,15 +1,18 @@
 //! `tercet import`: copies data from Redis or Valkey.
 
 use std::net::IpAddr;
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use redis::cmd;
 use tercet_cli::address;
 use tercet_cli::exit::Unreached;
-use tercet_common::UnixMillis;
-use tercet_formats::{Dataset, Entry, Part};
+use tercet_common::{UnixMillis, Value};
+use tercet_formats::{Dataset, Entry, Part, Record};
+use tercet_session::acl::DEFAULT_USER;
 use tercet_tls::{Files, Identity, Tls};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -17,14 +20,19 @@ use tokio_util::sync::CancellationToken;
 use super::dry_run::{Plan, plan};
 use super::live::{self, Source};
 use super::loader::{Loaded, Loader};
-use super::verify::{Compared, verify};
+use super::protection::{self, Copying, Side};
+use super::verify::{Compared, verify, verify_users};
 use super::{VALUE_BYTES_MAX, bytes_bar, follow, key_name};
-use crate::client::{Client, ClusterAt, Server};
+use crate::client::{Client, ClusterAt, Server, is_url};
 
 /// The earliest plausible expiry time, in January 1970. A smaller number is more likely a time to live, or a sign for
 /// "never".
 const EXPIRY_MIN: UnixMillis = UnixMillis(1_000_000_000);
 const NO_INDEXES: &str = "the source has search indexes, which are not copied; create them with FT.CREATE";
+const NO_MEMBER_EXPIRIES: &str = "the source has run EXPIREMEMBER, and a running KeyDB does not tell those expiries, so \
+                                  the members would stay for good: import its RDB file instead";
+/// How long a second site waits for each answer while it compares its protection with the source's.
+const SITE_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Copy keys and functions from a running Redis or Valkey, or from its files
 ///
@@ -35,8 +43,9 @@ const NO_INDEXES: &str = "the source has search indexes, which are not copied; c
 /// which takes no writes until `tercet promote`.
 #[derive(clap::Args, Debug)]
 pub struct ImportArgs {
-    /// redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE] (rediss:// for TLS); an RDB, AOF or JSON lines
-    /// file, which may be gzipped; an appendonlydir; or - for standard input
+    /// redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE] (rediss:// for TLS); a Unix socket, by its path
+    /// or as unix://[USER:PASSWORD@]PATH[?db=DATABASE]; an RDB, AOF or JSON lines file, which may be
+    /// gzipped; an appendonlydir; or - for standard input
     #[arg(env = "TERCET_IMPORT_SOURCE", hide_env_values = true)]
     source: String,
     /// Keep copying changes until Ctrl-C
@@ -45,12 +54,15 @@ pub struct ImportArgs {
     /// Copy nothing, but compare the source with the cluster; with --follow, do so after the copy
     #[arg(long)]
     verify: bool,
-    /// Copy nothing, but list the keys that would not fit and the source's commands that Tercet lacks
+    /// Copy nothing, but report all that the import would, and the source's commands that Tercet lacks
     #[arg(long, conflicts_with_all = ["follow", "verify"])]
     dry_run: bool,
     /// Copy the source's users too, except `default`
     #[arg(long)]
     users: bool,
+    /// At the end, give the cluster's `default` the password and rules of the source's
+    #[arg(long, requires = "users")]
+    default_user: bool,
     /// Copy only the named node of a Redis Cluster
     #[arg(long)]
     one_node: bool,
@@ -68,44 +80,82 @@ pub struct ImportArgs {
 }
 
 pub fn run(args: ImportArgs) -> anyhow::Result<ExitCode> {
-    refuse_bare_address(&args.source)?;
+    let server = args.source_server()?;
     let target = args.cluster.server().context(Unreached)?;
-    if let Some((source, mut cluster)) = args.second_site(&target) {
-        follow_as_site(source, &mut cluster, &args.options()?)?;
+    if let Some((source, mut cluster)) = args.second_site(server.as_ref(), &target) {
+        args.follow_as_site(source, &mut cluster)?;
         if !args.verify {
             return Ok(ExitCode::SUCCESS);
         }
         let mut cluster = target.connect_to_cluster()?;
-        return verify(args.origin(&mut cluster)?, &mut cluster).map(Compared::report);
+        return args.compare(args.origin(server, &mut cluster)?, &mut cluster);
     }
     let mut cluster = target.connect_to_cluster()?;
-    let origin = args.origin(&mut cluster)?;
+    let origin = args.origin(server, &mut cluster)?;
     if args.dry_run {
-        return plan(origin, &mut cluster).map(Plan::report);
+        return plan(origin, &mut cluster, args.copying()).map(Plan::report);
     }
     if args.verify && !args.follow {
-        return verify(origin, &mut cluster).map(Compared::report);
+        ensure!(!args.default_user, "--verify alone writes nothing, so it does not go with --default-user");
+        return args.compare(origin, &mut cluster);
     }
     let Origin::Live(mut source) = origin else { return load(origin, &mut cluster).map(Loaded::report) };
-    let options = args.options()?;
     let mut client = source.seed();
-    let code = if args.follow && follow::is_chosen(&mut client, source.database, &mut cluster)? {
-        follow_as_site(client, &mut cluster, &options).map(tercet_cli::exit::done)?
+    let mut code = if args.follow && follow::is_chosen(&mut client, source.database, &mut cluster)? {
+        args.follow_as_site(client, &mut cluster).map(tercet_cli::exit::done)?
     } else {
-        index_warning(&mut client).inspect(|warning| eprintln!("{warning}"));
-        live::import(&mut source, &mut cluster, &options)?.report()
+        let warnings = preflight(&mut source, &mut cluster, args.copying())?;
+        protection::warn(&warnings);
+        if args.default_user {
+            eprintln!("the cluster's user `default` stays as it is until this import has ended");
+        }
+        Loaded { warnings, ..live::import(&mut source, &mut cluster, &args.options()?)? }.report()
     };
-    if !args.verify {
-        return Ok(code);
+    let mut client = source.seed();
+    if args.verify {
+        let verified = args.compare(Origin::Live(source), &mut cluster)?;
+        code = if code == ExitCode::SUCCESS { verified } else { code };
     }
-    let verified = verify(Origin::Live(source), &mut cluster)?.report();
-    Ok(if code == ExitCode::SUCCESS { verified } else { code })
+    // This comes last, because it may end the import's own login.
+    if args.default_user {
+        let (theirs, ours) = (Side::of(&mut client)?, Side::of(&mut cluster)?);
+        let copied = cluster.call::<()>(&theirs.default_for(&ours)?.command(DEFAULT_USER));
+        copied.context("copying the user `default`")?;
+        eprintln!(
+            "the user `default` is copied; from now on, give Tercet's commands a login with --user and TERCET_PASSWORD"
+        );
+    }
+    Ok(code)
 }
 
-fn follow_as_site(source: Client, cluster: &mut Client, options: &live::Options) -> anyhow::Result<()> {
-    let last_line = follow::run(source, cluster, options, &mut |event| eprintln!("{event}"))?;
-    tercet_cli::output::message(&last_line);
-    Ok(())
+/// Makes the checks with which an import from a running server begins, and a dry run too. Fails if the users cannot be
+/// copied as asked. Returns the warnings about what will not arrive.
+pub(super) fn preflight(
+    source: &mut Source,
+    cluster: &mut Client,
+    copying: Copying,
+) -> anyhow::Result<Vec<String>> {
+    let mut seed = source.seed();
+    if copying != Copying::NoUsers {
+        seed.users().context("--users: listing the source's users")?;
+        cluster.call::<()>(cmd("ACL").arg("WHOAMI")).context("--users")?;
+        // No user can have this name.
+        if let Some(refusal) = cluster.obstacle(cmd("ACL").arg("SETUSER").arg(" "))? {
+            bail!("--users: {refusal}");
+        }
+    }
+    let (theirs, ours) = (Side::of(&mut seed)?, Side::of(cluster)?);
+    if copying == Copying::UsersAndDefault {
+        theirs.default_for(&ours)?;
+    }
+    let mut warnings = theirs.losses(&ours, copying, true);
+    warnings.extend(index_warning(&mut seed));
+    // The statistics may be forbidden, which is no reason to fail.
+    let calls = source.command_calls().unwrap_or_default();
+    if calls.iter().any(|(name, calls)| name.contains("expiremember") && *calls > 0) {
+        warnings.push(NO_MEMBER_EXPIRIES.to_owned());
+    }
+    Ok(warnings)
 }
 
 /// Fails for a source that is no file and looks like a server's address without `redis://`.
@@ -134,33 +184,80 @@ impl ImportArgs {
         Ok(live::Options { follow: self.follow, users: self.users, stop: on_signal()? })
     }
 
-    fn source_server(&self) -> anyhow::Result<Server> {
+    fn copying(&self) -> Copying {
+        match (self.users, self.default_user) {
+            (false, _) => Copying::NoUsers,
+            (true, false) => Copying::Users,
+            (true, true) => Copying::UsersAndDefault,
+        }
+    }
+
+    /// The source's server, or `None` if the source is a file. Fails for a file if an option needs a server.
+    fn source_server(&self) -> anyhow::Result<Option<Server>> {
+        let path = Path::new(&self.source);
+        let address = if is_url(&self.source) {
+            self.source.clone()
+        } else if self.source != "-" && path.metadata().is_ok_and(|meta| meta.file_type().is_socket()) {
+            std::path::absolute(path)?.to_string_lossy().into_owned()
+        } else {
+            refuse_bare_address(&self.source)?;
+            let options = [
+                ("--follow", self.follow),
+                ("--users", self.users),
+                ("--one-node", self.one_node),
+                ("--source-ca", self.source_ca.is_some()),
+                ("--source-cert", self.source_cert.is_some()),
+            ];
+            return match options.iter().find(|(_, is_given)| *is_given) {
+                Some((option, _)) => bail!("{option} needs a running server, not a file"),
+                None => Ok(None),
+            };
+        };
         let identity = self.source_cert.clone().zip(self.source_key.clone());
         let files = Files {
             identity: identity.map(|(cert, key)| Identity { cert, key }),
             ca: self.source_ca.clone(),
         };
         let tls = (files != Files::default()).then(|| Tls::load(files)).transpose()?;
-        Server::parse(&self.source, tls)
+        Server::parse(&address, tls).map(Some)
     }
 
     /// Clients of the source and of the cluster, if the cluster is to follow as a second site. That needs fewer rights
     /// than any other import, so it is tried first. The other imports report all errors.
-    fn second_site(&self, cluster: &Server) -> Option<(Client, Client)> {
-        if !self.follow || !self.source.contains("://") {
-            return None;
-        }
-        let source = Client::new(self.source_server().ok().filter(|server| server.database.is_none())?);
+    fn second_site(&self, source: Option<&Server>, cluster: &Server) -> Option<(Client, Client)> {
+        let source = Client::new(source.filter(|server| self.follow && server.database.is_none())?.clone());
         let mut cluster = Client::new(cluster.clone());
         follow::can_read_spool(&source, &mut cluster).then_some((source, cluster))
     }
 
-    fn origin(&self, cluster: &mut Client) -> anyhow::Result<Origin> {
-        if !self.source.contains("://") {
-            ensure!(!self.follow && !self.users, "--follow and --users need a running server, not a file");
-            return Origin::files(Path::new(&self.source));
+    fn follow_as_site(&self, source: Client, cluster: &mut Client) -> anyhow::Result<()> {
+        ensure!(!self.default_user, "a second site keeps its own `default`: leave out --default-user");
+        // A second site waits for a source that is away, so it must not depend on this.
+        let side = |server: &Client| Side::ask(&mut server.with_short_timeout(SITE_CHECK_TIMEOUT));
+        match side(&source).and_then(|theirs| Ok(theirs.losses(&side(cluster)?, self.copying(), false))) {
+            Ok(warnings) => protection::warn(&warnings),
+            Err(error) => {
+                eprintln!("warning: the passwords and TLS of the two sites cannot be compared: {error:#}")
+            }
         }
-        let server = self.source_server()?;
+        let last_line = follow::run(source, cluster, &self.options()?, &mut |event| eprintln!("{event}"))?;
+        tercet_cli::output::message(&last_line);
+        Ok(())
+    }
+
+    fn compare(&self, mut origin: Origin, cluster: &mut Client) -> anyhow::Result<ExitCode> {
+        let of_users = match &mut origin {
+            Origin::Live(source) if self.users => verify_users(source, cluster)?,
+            _ => Compared::default(),
+        };
+        let of_keys = verify(origin, cluster)?;
+        let (different, missing) =
+            (of_keys.different + of_users.different, of_keys.missing + of_users.missing);
+        Ok(Compared { different, missing, ..of_keys }.report())
+    }
+
+    fn origin(&self, server: Option<Server>, cluster: &mut Client) -> anyhow::Result<Origin> {
+        let Some(server) = server else { return Origin::files(Path::new(&self.source)) };
         let database = server.database;
         let mut client = Client::connect(server)?;
         let is_apart = client.find_shards()?.addresses().is_disjoint(&cluster.slots().addresses());
@@ -168,11 +265,6 @@ impl ImportArgs {
             is_apart && client.info("server")?.get("run_id") != cluster.info("server")?.get("run_id"),
             "the source is also the target: name the cluster with --resp"
         );
-        if self.dry_run
-            && let Some(warning) = index_warning(&mut client)
-        {
-            eprintln!("{warning}");
-        }
         let source =
             if self.one_node { Source::node(client, database) } else { Source::whole(client, database)? };
         Ok(Origin::Live(Box::new(source)))
@@ -213,12 +305,15 @@ impl Origin {
         let mut has_warned = false;
         let take = |entry: Entry| {
             if let Entry::Record(record) = &entry
-                && let Some(at) = record.expires_at.filter(|at| *at < EXPIRY_MIN && !has_warned)
+                && let Some((part, at)) = implausible_expiry(record).filter(|_| !has_warned)
             {
                 has_warned = true;
                 let (key, rule) = (key_name(record.database, &record.key), "milliseconds since 1970");
                 bar.suspend(|| {
-                    eprintln!("{key} has expired: its expiry {} counts {rule}, not a time to live", at.0)
+                    eprintln!(
+                        "{part}{key} has expired: its expiry {} counts {rule}, not a time to live",
+                        at.0
+                    )
                 });
             }
             take(entry)
@@ -226,6 +321,13 @@ impl Origin {
         dataset.read(cluster.now()?, &|bytes| bar.inc(bytes), take)?;
         Ok(unfinished)
     }
+}
+
+/// Returns an expiry of a key or of one of its fields that is below [`EXPIRY_MIN`], with the words that tell which.
+fn implausible_expiry(record: &Record) -> Option<(&'static str, UnixMillis)> {
+    let of_field = if let Value::Hash(hash) = &record.value { hash.next_expiry() } else { None };
+    let expiries = [("", record.expires_at), ("a field of ", of_field)];
+    expiries.into_iter().find_map(|(part, at)| Some((part, at.filter(|at| *at < EXPIRY_MIN)?)))
 }
 
 pub(super) fn load(origin: Origin, cluster: &mut Client) -> anyhow::Result<Loaded> {

@@ -23,12 +23,14 @@ mod link;
 mod live;
 mod loader;
 mod manifest;
+mod protection;
 mod rdb_writer;
 pub mod restore;
 pub mod sites;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+mod users;
 mod verify;
 
 use std::fmt;

@@ -16,6 +16,8 @@ use tercet_common::UnixMillis;
 use tercet_formats::Entry;
 
 use super::fit::Fit;
+use super::protection::{self, Copying, Side};
+use super::users::{Dialect, Listed};
 use super::{KEYS_SHOWN_MAX, Record, commands, key_name};
 use crate::client::{Client, Connection, Refusal, retry};
 
@@ -40,6 +42,9 @@ pub(super) struct Loaded {
     /// The function libraries and users that the cluster has and the source does not. See [`Loader::find_extras`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) extras: Vec<String>,
+    /// The warnings that were printed before the keys were loaded.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) warnings: Vec<String>,
 }
 
 impl Loaded {
@@ -61,6 +66,7 @@ impl fmt::Display for Loaded {
             ("search indexes", self.indexes),
             ("already expired", self.expired),
             ("NOT LOADED", self.refused),
+            ("WARNINGS", self.warnings.len() as u64),
         ];
         super::write_counts(f, &others)?;
         self.extras.iter().try_for_each(|extra| write!(f, "\n{extra} is not from that moment, and stays"))
@@ -229,22 +235,33 @@ impl Loader {
         Ok(())
     }
 
-    /// Creates or replaces the users that these lines of ACL LIST describe. `default` and the user who is loading stay
-    /// as they are, so that loading neither opens a cluster nor locks its operator out.
+    /// Warns of the protections in these lines of Tercet's ACL LIST that [`Self::users`] does not bring to the cluster.
+    pub(super) fn warn_of_users<'a>(&mut self, lines: impl Iterator<Item = &'a [u8]>) -> anyhow::Result<()> {
+        let (source, cluster) =
+            (Side::of_users(Dialect::default().read(lines)), Side::of(&mut self.clients[0])?);
+        self.loaded.warnings = source.losses(&cluster, Copying::Users, false);
+        protection::warn(&self.loaded.warnings);
+        Ok(())
+    }
+
+    /// Does [`Self::listed_users`] for the lines of Tercet's ACL LIST.
     pub(super) fn users<'a>(&mut self, lines: impl Iterator<Item = &'a [u8]>) -> anyhow::Result<()> {
+        self.listed_users(&Dialect::default().read(lines))
+    }
+
+    /// Creates or replaces users. `default` and the user who is loading stay as they are, so that loading neither opens
+    /// a cluster nor locks its operator out.
+    pub(super) fn listed_users(&mut self, users: &[Listed]) -> anyhow::Result<()> {
         let own: Vec<u8> = self.clients[0].call(cmd("ACL").arg("WHOAMI"))?;
-        for line in lines {
-            // Valkey spells out access to all databases, which every user has here.
-            let words: Vec<&[u8]> =
-                line.split(|byte| *byte == b' ').filter(|word| word != b"alldbs").collect();
-            let [b"user", name, rules @ ..] = &words[..] else { continue };
-            self.labels.insert(label("user", name));
-            if *name == b"default" || *name == own {
-                continue;
-            }
-            match self.clients[0].call(cmd("ACL").arg("SETUSER").arg(name).arg("reset").arg(rules)) {
-                Ok(()) => self.loaded.users += 1,
-                Err(error) => self.refuse(&label("user", name), error.downcast::<Refusal>()?),
+        for user in users {
+            self.labels.insert(user.label());
+            match &user.rules {
+                _ if user.is_default() || user.name == own => {}
+                Ok(rules) => match self.clients[0].call(&rules.command(&user.name)) {
+                    Ok(()) => self.loaded.users += 1,
+                    Err(error) => self.refuse(&user.label(), error.downcast::<Refusal>()?),
+                },
+                Err(reason) => self.refuse(&user.label(), reason),
             }
         }
         Ok(())

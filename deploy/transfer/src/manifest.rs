@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::Path;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -41,7 +41,7 @@ pub struct Manifest {
     pub(super) keys: u64,
     /// The keys that were left out because they are damaged.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    damaged: Vec<String>,
+    pub(super) damaged: Vec<String>,
     pub(super) sha256: BTreeMap<String, String>,
 }
 
@@ -78,7 +78,11 @@ impl Manifest {
             &read_json::<BTreeMap<String, serde_json::Value>>(&path)?.remove("format").unwrap_or_default();
         ensure!(*format == FORMAT, "the backup has format {format}: use the version of tercet that wrote it");
         let manifest: Self = read_json(&path)?;
-        for (name, actual) in checksums(dir, manifest.has_indexes())? {
+        let checksums = checksums(dir, manifest.has_indexes())?;
+        if let Some(name) = manifest.sha256.keys().find(|name| !checksums.contains_key(*name)) {
+            bail!("{MANIFEST} lists the file {name:?}, which this version of tercet cannot restore");
+        }
+        for (name, actual) in checksums {
             ensure!(manifest.sha256.get(&name) == Some(&actual), "{name} is damaged: its checksum is wrong");
         }
         Ok(manifest)

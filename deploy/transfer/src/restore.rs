@@ -70,6 +70,12 @@ pub(super) fn restore(client: &mut Client, dir: &Path, merge: bool) -> anyhow::R
         }
     }
     let (mut loader, bar) = (Loader::new(client), bytes_bar(len));
+    let users = std::fs::read(dir.join(USERS))?;
+    let users = users.split(|byte| *byte == b'\n');
+    loader.warn_of_users(users.clone())?;
+    if !manifest.damaged.is_empty() {
+        eprintln!("warning: the backup lacks keys that were damaged: {}", manifest.damaged.join(", "));
+    }
     while let Some(entry) = reader.entry()? {
         bar.set_position(reader.position());
         if reader.position() > restored.unwrap_or_default() {
@@ -79,7 +85,7 @@ pub(super) fn restore(client: &mut Client, dir: &Path, merge: bool) -> anyhow::R
             }
         }
     }
-    loader.users(std::fs::read(dir.join(USERS))?.split(|byte| *byte == b'\n'))?;
+    loader.users(users)?;
     if manifest.has_indexes() {
         loader.indexes(&std::fs::read(dir.join(INDEXES))?);
     }

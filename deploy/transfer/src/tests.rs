@@ -3,6 +3,7 @@
 mod clocks;
 mod import;
 mod json;
+mod protection;
 mod support;
 
 use std::collections::BTreeSet;

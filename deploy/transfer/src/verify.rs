@@ -5,6 +5,7 @@ use std::fmt;
 use std::hash::{BuildHasher, RandomState};
 use std::process::ExitCode;
 
+use anyhow::ensure;
 use bytes::Bytes;
 use serde::Serialize;
 use tercet_cli::output;
@@ -15,6 +16,7 @@ use tercet_formats::{Entry, shown};
 use super::fit::Fit;
 use super::import::Origin;
 use super::live::Source;
+use super::protection::Side;
 use super::{KEYS_SHOWN_MAX, Record, key_name};
 use crate::client::Client;
 
@@ -27,7 +29,7 @@ const INEXACT_EXPIRY_MILLIS: u64 = 5_000;
 pub(super) struct Compared {
     pub(super) equal: u64,
     pub(super) different: u64,
-    /// The number of keys and function libraries that only the source has.
+    /// The number of keys, function libraries and users that only the source has.
     pub(super) missing: u64,
     /// The number of keys that only the cluster has.
     pub(super) extra: u64,
@@ -77,6 +79,27 @@ pub(super) fn verify(mut origin: Origin, cluster: &mut Client) -> anyhow::Result
     comparison.flush()?;
     comparison.find_extra_keys(cluster)?;
     Ok(comparison.compared)
+}
+
+/// Compares those of the source's users that `--users` would copy.
+pub(super) fn verify_users(source: &mut Source, cluster: &mut Client) -> anyhow::Result<Compared> {
+    let (theirs, ours) = (source.users()?, Side::of(cluster)?);
+    ensure!(ours.users.is_some(), "--users: the cluster's user may not run ACL LIST");
+    let mut compared = Compared::default();
+    for user in theirs.iter().filter(|user| !user.is_default() && !ours.is_own(user)) {
+        match ours.listed(&user.name) {
+            Some(found) if found.user() == user.user() => {}
+            Some(_) => {
+                compared.different += 1;
+                eprintln!("{} differs in its passwords or rules", user.label());
+            }
+            None => {
+                compared.missing += 1;
+                eprintln!("{} is missing: the cluster does not have it", user.label());
+            }
+        }
+    }
+    Ok(compared)
 }
 
 struct Comparison {

@@ -45,4 +45,5 @@ mod state;
 pub mod stats;
 mod traced;
 
+pub use scripting::functions::check_library;
 pub use state::{ReplyMode, Session, SyncOptions, Version};

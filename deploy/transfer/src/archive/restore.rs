@@ -215,7 +215,10 @@ fn load(
         },
         Database::TRANSACTIONS if key == names::indexes() => loader.indexes(&bytes),
         Database::SHARED => match stored_lines(&bytes) {
-            Some(lines) => loader.users(lines.iter().map(Vec::as_slice))?,
+            Some(lines) => {
+                loader.warn_of_users(lines.iter().map(Vec::as_slice))?;
+                loader.users(lines.iter().map(Vec::as_slice))?;
+            }
             None => loader.refuse("the list of users", Damaged),
         },
         _ => {}

@@ -2,6 +2,7 @@
 //! TLS works as in the other commands.
 
 use std::io::{self, BufWriter, Read, Write};
+use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,10 +46,51 @@ pub(crate) type Reply = Result<Value, Refusal>;
 pub(crate) trait Stream: Read + Write + Send {}
 impl<T: Read + Write + Send> Stream for T {}
 
+enum Socket {
+    Tcp(TcpStream),
+    Unix(UnixStream),
+}
+
+impl Socket {
+    fn connect(server: &Server, timeout: Duration) -> io::Result<Self> {
+        if !server.is_socket {
+            return TcpStream::connect(&server.address, timeout).map(Self::Tcp);
+        }
+        UnixStream::connect(&server.address).map(Self::Unix).map_err(|error| match error.kind() {
+            io::ErrorKind::PermissionDenied => io::Error::other(format!(
+                "{error}: run this as a user whom the server's `unixsocketperm` admits"
+            )),
+            _ => error,
+        })
+    }
+
+    fn stream(&self) -> io::Result<Box<dyn Stream>> {
+        Ok(match self {
+            Self::Tcp(socket) => Box::new(socket.try_clone()?),
+            Self::Unix(socket) => Box::new(socket.try_clone()?),
+        })
+    }
+
+    fn set_read_timeout(&self, timeout: Duration) -> io::Result<()> {
+        match self {
+            Self::Tcp(socket) => socket.set_read_timeout(Some(timeout)),
+            Self::Unix(socket) => socket.set_read_timeout(Some(timeout)),
+        }
+    }
+
+    fn set_timeouts(&self, timeout: Duration) -> io::Result<()> {
+        self.set_read_timeout(timeout)?;
+        match self {
+            Self::Tcp(socket) => socket.set_write_timeout(Some(timeout)),
+            Self::Unix(socket) => socket.set_write_timeout(Some(timeout)),
+        }
+    }
+}
+
 pub(crate) struct Connection {
     stream: BufWriter<Box<dyn Stream>>,
     /// The socket under the stream, for its options.
-    socket: TcpStream,
+    socket: Socket,
     parser: redis::Parser,
     database: u64,
     /// Whether the server has sent a byte, which has shown that it speaks RESP.
@@ -59,21 +101,21 @@ impl Connection {
     /// Connects to `server`, and logs in if it has a user or password. A `timeout` replaces the default timeouts, also
     /// for connecting and logging in.
     pub(super) fn open(server: &Server, timeout: Option<Duration>) -> anyhow::Result<Self> {
-        let socket = TcpStream::connect(&server.address, timeout.unwrap_or(CONNECT_TIMEOUT))?;
-        set_timeouts(&socket, timeout.unwrap_or(SILENCE_MAX))?;
+        let socket = Socket::connect(server, timeout.unwrap_or(CONNECT_TIMEOUT))?;
+        socket.set_timeouts(timeout.unwrap_or(SILENCE_MAX))?;
         let stream: Box<dyn Stream> = match &server.tls {
-            None => Box::new(socket.try_clone()?),
+            None => socket.stream()?,
             Some(tls) => {
                 let host = server.address.rsplit_once(':').unwrap_or_default().0.trim_matches(['[', ']']);
                 let session =
                     ClientConnection::new(Arc::new(tls.client_config()), host.to_owned().try_into()?)?;
-                Box::new(StreamOwned::new(session, socket.try_clone()?))
+                Box::new(StreamOwned::new(session, socket.stream()?))
             }
         };
         let stream = BufWriter::with_capacity(WRITE_BYTES, stream);
         let mut connection =
             Self { stream, socket, parser: redis::Parser::new(), database: 0, has_answered: false };
-        if server.user.is_some() || server.password.is_some() {
+        if server.has_login() {
             let password = server.password.as_deref().unwrap_or_default();
             connection.call::<()>(cmd("AUTH").arg(&server.user).arg(password))?;
         }
@@ -81,12 +123,12 @@ impl Connection {
     }
 
     pub(super) fn set_timeout(&self, timeout: Duration) -> io::Result<()> {
-        set_timeouts(&self.socket, timeout)
+        self.socket.set_timeouts(timeout)
     }
 
     /// Gives up the connection and returns its bare stream, for data that is not RESP. All replies must have been read.
     pub(crate) fn into_stream(self, read_timeout: Duration) -> io::Result<Box<dyn Stream>> {
-        self.socket.set_read_timeout(Some(read_timeout))?;
+        self.socket.set_read_timeout(read_timeout)?;
         Ok(self.stream.into_inner()?)
     }
 
@@ -153,9 +195,4 @@ fn check_protocol(first: u8) -> io::Result<()> {
 /// Connects to the first address of `host:port` that answers.
 pub fn dial(address: &str) -> io::Result<TcpStream> {
     TcpStream::connect(address, CONNECT_TIMEOUT)
-}
-
-fn set_timeouts(socket: &TcpStream, timeout: Duration) -> io::Result<()> {
-    socket.set_read_timeout(Some(timeout))?;
-    socket.set_write_timeout(Some(timeout))
 }

@@ -5,6 +5,7 @@ mod clock;
 mod connection;
 mod server;
 mod shards;
+mod url;
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -18,6 +19,7 @@ pub use self::connection::dial;
 pub(crate) use self::connection::{Connection, Refusal, Reply, SILENCE_MAX, Stream};
 pub(crate) use self::server::{ClusterAt, Server};
 pub(crate) use self::shards::{SlotMap, covers_once};
+pub(crate) use self::url::is_url;
 
 /// How long [`retry`] keeps trying after the first failure.
 const RETRY_FOR: Duration = Duration::from_secs(60);
@@ -67,7 +69,8 @@ impl Client {
 
     /// Like [`Self::another`], for another server with the same login.
     pub(crate) fn at(&self, address: &str) -> Self {
-        Self::new(Server { address: address.to_owned(), ..self.server.clone() })
+        let is_socket = self.server.is_socket && address == self.server.address;
+        Self::new(Server { address: address.to_owned(), is_socket, ..self.server.clone() })
     }
 
     /// Like [`Self::another`], but it soon gives up on a silent server, whose successor may be waiting at the same
@@ -83,7 +86,17 @@ impl Client {
             .map(|first| first.saturating_mul(2u32.saturating_pow(self.losses)).min(SILENCE_MAX))
     }
 
-    /// Returns the server's address as `host:port`.
+    pub(crate) fn server(&self) -> &Server {
+        &self.server
+    }
+
+    /// Whether the server turns away a client that does not log in.
+    pub(crate) fn needs_login(&self) -> bool {
+        let mut stranger = Self::new(Server { user: None, password: None, ..self.server.clone() });
+        self.server.has_login() && stranger.attempt(|server| server.call::<()>(&cmd("PING"))).is_err()
+    }
+
+    /// Returns the server's address as `host:port`, or the path of its socket.
     pub(crate) fn address(&self) -> &str {
         &self.server.address
     }
@@ -158,6 +171,36 @@ impl Client {
         })
     }
 
+    /// Asks once for something that the server need not tell. Returns `None` if it refuses for good, or if its reply has
+    /// another form.
+    pub(crate) fn ask<T: FromRedisValue>(&mut self, command: &Cmd) -> anyhow::Result<Option<T>> {
+        match self.attempt(|connection| connection.call::<Value>(command)) {
+            Ok(reply) => Ok(T::from_redis_value(reply).ok()),
+            Err(error) if error.downcast_ref::<Refusal>().is_some_and(|it| !it.is_transient()) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Finds out which commands the server would not run, because of the user's rights or because it takes no writes.
+    /// Each command must have a mistake in its arguments, which the server finds only after those checks.
+    pub(crate) fn obstacles(
+        &mut self,
+        database: u64,
+        commands: &[Cmd],
+    ) -> anyhow::Result<Vec<Option<Refusal>>> {
+        let replies = self.retry(|connection| {
+            connection.select(database)?;
+            Ok(connection.pipeline(commands.iter().map(Cmd::get_packed_command))?)
+        })?;
+        let is_obstacle = |refusal: &Refusal| matches!(&*refusal.code, "NOPERM" | "READONLY");
+        Ok(replies.into_iter().map(|reply| reply.err().filter(is_obstacle)).collect())
+    }
+
+    /// Like [`Self::obstacles`], for one command in database 0.
+    pub(crate) fn obstacle(&mut self, command: &Cmd) -> anyhow::Result<Option<Refusal>> {
+        Ok(self.obstacles(0, std::slice::from_ref(command))?.pop().flatten())
+    }
+
     /// Iterates over this server's keys in a database, one SCAN page at a time. The iterator ends after an error.
     pub(crate) fn scan_all(&mut self, database: u64) -> impl Iterator<Item = anyhow::Result<Vec<Bytes>>> {
         let mut cursor = Some(0);
@@ -223,7 +266,8 @@ impl Client {
     /// Runs a command whose reply is a list. Returns an empty list if the server is too old to know the command.
     fn list<T: FromRedisValue>(&mut self, command: &Cmd) -> anyhow::Result<Vec<T>> {
         self.call(command).or_else(|error| match error.downcast_ref::<Refusal>() {
-            Some(refusal) if refusal.text.starts_with("unknown ") => Ok(Vec::new()),
+            // Dragonfly begins with a capital.
+            Some(refusal) if refusal.text.to_lowercase().starts_with("unknown ") => Ok(Vec::new()),
             _ => Err(error),
         })
     }

@@ -158,7 +158,7 @@ impl<'a> Mirror<'a> {
         self.check_direction()?;
         libraries.iter().try_for_each(|text| self.loader.library(text))?;
         if with_users {
-            self.loader.users(self.source.users()?.iter().map(Vec::as_slice))?;
+            self.loader.listed_users(&self.source.users()?)?;
         }
         self.loader.finish()
     }

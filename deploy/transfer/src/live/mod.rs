@@ -61,6 +61,17 @@ pub(super) fn import(source: &mut Source, cluster: &mut Client, options: &Option
     import.mirror.finish(options.users)
 }
 
+/// Makes the checks with which [`import`] begins, without writing to either side. Returns its warnings.
+pub(super) fn rehearse(source: &mut Source, cluster: &mut Client) -> anyhow::Result<Vec<String>> {
+    Mirror::new(source, cluster, false)?;
+    let (mut warnings, database) = (Vec::new(), source.database);
+    for node in source.primaries() {
+        warnings.extend(notifications::rehearse(source.client(&node), database)?);
+    }
+    warnings.dedup();
+    Ok(warnings)
+}
+
 struct Import<'a> {
     mirror: Mirror<'a>,
     /// The watch on each primary of the source, keyed by the primary's address.

@@ -1,5 +1,6 @@
 //! Collects the keys that change on a server, from its keyspace notifications.
 
+use std::collections::HashMap;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
@@ -26,14 +27,11 @@ pub(super) struct Notifications {
 
 impl Notifications {
     pub(super) fn watch(source: &mut Client, database: Option<u64>) -> anyhow::Result<Self> {
-        let mut subscriber = source.dial()?;
-        let database = database.map_or("*".to_owned(), |number| number.to_string());
-        let pattern = format!("{CHANNEL_PREFIX}{database}__:*");
-        subscriber.call::<()>(cmd("PSUBSCRIBE").arg(pattern)).context("subscribing to notifications")?;
+        let mut subscriber = subscribe(source, database)?;
         // Hosted servers often refuse CONFIG, and have the setting somewhere else.
         let original = turn_on(source).or_else(|error| {
             let refusal = error.downcast::<Refusal>()?;
-            eprintln!("changes are missed unless the source has {SETTING} set to {FLAGS}: {refusal}");
+            eprintln!("{}", cannot_turn_on(&refusal));
             anyhow::Ok(None)
         })?;
         let ((ask, asked), (answer, answers)) = (mpsc::channel(), mpsc::channel());
@@ -70,9 +68,50 @@ impl Drop for Notifications {
     }
 }
 
+fn subscribe(source: &Client, database: Option<u64>) -> anyhow::Result<Connection> {
+    let mut subscriber = source.dial()?;
+    let database = database.map_or("*".to_owned(), |number| number.to_string());
+    let pattern = format!("{CHANNEL_PREFIX}{database}__:*");
+    subscriber.call::<()>(cmd("PSUBSCRIBE").arg(pattern)).context("subscribing to notifications")?;
+    Ok(subscriber)
+}
+
+/// Returns the warning that an import without `--follow` would give about missed changes. It changes no setting.
+pub(super) fn rehearse(source: &mut Client, database: Option<u64>) -> anyhow::Result<Option<String>> {
+    match subscribe(source, database) {
+        Err(error) if error.is::<Refusal>() => return Ok(Some(cannot_subscribe(&error))),
+        subscribed => drop(subscribed?),
+    }
+    let refusal = match flags(source) {
+        Ok(flags) if are_on(&flags) => None,
+        Ok(_) => source.obstacle(cmd("CONFIG").arg("SET").arg("").arg(""))?,
+        Err(error) => Some(error.downcast::<Refusal>()?),
+    };
+    Ok(refusal.as_ref().map(cannot_turn_on))
+}
+
+pub(super) fn cannot_subscribe(error: &anyhow::Error) -> String {
+    format!("changes made during the import will be missed: {error:#}")
+}
+
+fn cannot_turn_on(refusal: &Refusal) -> String {
+    format!("changes are missed unless the source has {SETTING} set to {FLAGS}: {refusal}")
+}
+
+fn are_on(flags: &str) -> bool {
+    FLAGS.chars().all(|flag| flags.contains(flag))
+}
+
+/// Reads the source's flags. A server that lacks the setting, as Dragonfly may, counts as refusing.
+fn flags(source: &mut Client) -> anyhow::Result<String> {
+    let mut settings: HashMap<String, String> = source.call(cmd("CONFIG").arg("GET").arg(SETTING))?;
+    let lacks = || Refusal { code: "ERR".to_owned(), text: "it has no such setting".to_owned() };
+    Ok(settings.remove(SETTING).ok_or_else(lacks)?)
+}
+
 fn turn_on(source: &mut Client) -> anyhow::Result<Option<String>> {
-    let original: String = source.setting(SETTING)?;
-    if FLAGS.chars().all(|flag| original.contains(flag)) {
+    let original = flags(source)?;
+    if are_on(&original) {
         return Ok(None);
     }
     set(source, &format!("{original}{FLAGS}"))?;

@@ -15,6 +15,7 @@ use tercet_formats::Entry;
 use super::skew::{Skew, has_expiry};
 use super::topology::{Topology, redirection};
 use crate::client::{Client, Reading, Refusal, Reply, SlotMap, info_fields, retry};
+use crate::users::{self, Listed};
 use crate::{Record, VALUE_BYTES_MAX, keys_bar};
 
 /// The most keys that are requested in one pipeline. The source holds all their replies in memory at once.
@@ -174,8 +175,10 @@ impl Source {
         Ok(texts)
     }
 
-    pub(super) fn users(&mut self) -> anyhow::Result<Vec<Vec<u8>>> {
-        self.seed.users()
+    pub(crate) fn users(&mut self) -> anyhow::Result<Vec<Listed>> {
+        // Unlike `users::ask`, this fails if the user may not list them.
+        self.seed.users()?;
+        Ok(retry("the source", || users::ask(&mut self.seed))?.unwrap_or_default())
     }
 
     /// How often each command has run, by names such as `get` and `client|list`.

@@ -56,8 +56,9 @@ pub(super) fn redirection(text: &str, asked: &str) -> Option<String> {
     Some(join(if named.is_empty() { host(asked) } else { named }, port))
 }
 
+/// The host of an address. That of a Unix socket is this machine.
 fn host(address: &str) -> &str {
-    address.rsplit_once(':').unwrap_or_default().0.trim_matches(['[', ']'])
+    address.rsplit_once(':').map_or("127.0.0.1", |(host, _)| host).trim_matches(['[', ']'])
 }
 
 fn join(host: &str, port: &str) -> String {

@@ -3,7 +3,7 @@
 use tercet_formats::replication::Position;
 
 use super::changes::Changes;
-use super::notifications::Notifications;
+use super::notifications::{Notifications, cannot_subscribe};
 use super::replica::Replica;
 use crate::client::{Client, Refusal};
 
@@ -32,7 +32,7 @@ impl Watch {
         match Notifications::watch(&mut node, database) {
             Ok(notifications) => Ok(Self::Notifications(notifications)),
             Err(error) if !follow && error.is::<Refusal>() => {
-                eprintln!("changes made during the import will be missed: {error:#}");
+                eprintln!("{}", cannot_subscribe(&error));
                 Ok(Self::None)
             }
             Err(error) => Err(error),

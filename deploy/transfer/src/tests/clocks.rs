@@ -13,6 +13,7 @@ use crate::backup::backup;
 use crate::dry_run::plan;
 use crate::import::{Origin, load};
 use crate::manifest::DATA;
+use crate::protection::Copying;
 use crate::restore::restore;
 use crate::verify::{Compared, verify};
 
@@ -63,7 +64,7 @@ fn the_clusters_clock_decides_which_keys_of_a_file_have_expired() {
     for days in [2, -2] {
         set_clock_ahead(days);
         cluster.run("FLUSHALL");
-        assert_eq!(plan(file(), &mut cluster.client).unwrap().keys, 1);
+        assert_eq!(plan(file(), &mut cluster.client, Copying::NoUsers).unwrap().keys, 1);
         assert_eq!(
             verify(file(), &mut cluster.client).unwrap(),
             Compared { missing: 1, ..Compared::default() }
@@ -96,7 +97,10 @@ fn keys_keep_their_time_to_live_although_the_sources_clock_is_wrong() {
         set_clock_ahead(days);
         let mut target = Node::tercet();
         redis.run("SET copied 1 EX 86400");
-        assert_eq!(plan(Origin::Live(whole(&redis).into()), &mut target.client).unwrap().keys, 1);
+        assert_eq!(
+            plan(Origin::Live(whole(&redis).into()), &mut target.client, Copying::NoUsers).unwrap().keys,
+            1
+        );
         following(whole(&redis), &mut target, |target| {
             replicated(&mut redis, &format!("SET followed 1 EX 86400; RPUSH large {}", "x".repeat(40_000)));
             replicated(&mut redis, "RPUSH large a");

@@ -16,6 +16,7 @@ use crate::export::export;
 use crate::import::{Origin, index_warning, load, refuse_bare_address};
 use crate::live::{self, Source};
 use crate::loader::Loaded;
+use crate::protection::Copying;
 use crate::verify::{Compared, verify};
 
 pub(super) const SYNC_AT_ONCE: [&str; 2] = ["--repl-diskless-sync-delay", "0"];
@@ -114,7 +115,8 @@ fn an_appendonlydir_and_its_files_joined_into_one_aof_are_imported() {
 #[test]
 fn redis_8_is_imported_without_its_arrays_and_vector_sets() {
     let (mut target, path) = (Node::tercet(), testdata("redis-8.8.rdb"));
-    let mut refusals = plan(Origin::files(&path).unwrap(), &mut target.client).unwrap().refusals;
+    let mut refusals =
+        plan(Origin::files(&path).unwrap(), &mut target.client, Copying::NoUsers).unwrap().refusals;
     refusals.sort();
     let expected = [
         r#"key "array" of database 0 would not be loaded: it is an array, a type that Tercet does not have"#,
@@ -197,7 +199,7 @@ fn a_dry_run_names_what_the_import_then_refuses_and_the_commands_that_tercet_lac
     for line in [format!("SET string {long}"), format!("RPUSH list a {long}"), format!("SET {long} 1")] {
         redis.run(&line);
     }
-    let plan = plan(Origin::Live(whole(&redis).into()), &mut target.client).unwrap();
+    let plan = plan(Origin::Live(whole(&redis).into()), &mut target.client, Copying::NoUsers).unwrap();
     assert_eq!((plan.keys, plan.refused), (1, 4));
     assert_eq!(Vec::from_iter(plan.missing_commands.unwrap()), [("migrate".to_owned(), 1)]);
     assert!(target.contents().is_empty());
@@ -206,7 +208,10 @@ fn a_dry_run_names_what_the_import_then_refuses_and_the_commands_that_tercet_lac
     for (limit, exceeded) in [(0, None), (100, Some(100)), (1_000, None)] {
         target.run(&format!("CONFIG SET maxmemory {limit}"));
         let source = Origin::Live(whole(&redis).into());
-        assert_eq!(dry_run::plan(source, &mut target.client).unwrap().exceeded_limit, exceeded);
+        assert_eq!(
+            dry_run::plan(source, &mut target.client, Copying::NoUsers).unwrap().exceeded_limit,
+            exceeded
+        );
     }
 }
 

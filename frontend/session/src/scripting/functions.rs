@@ -13,7 +13,7 @@ use tercet_common::Database;
 use tercet_config::Config;
 use tercet_coordinator::Coordinator;
 use tercet_runner::Failure;
-use tercet_scripts::{Flags, Host, Libraries, Library, LogLevel, Pool, RestorePolicy, Stop};
+use tercet_scripts::{Flags, Host, Libraries, Library, Limits, LogLevel, Pool, RestorePolicy, Sandbox, Stop};
 
 use super::pace::Pace;
 use super::{compile, host};
@@ -166,6 +166,14 @@ impl Functions {
         libraries.restore(loaded, RestorePolicy::Flush).map_err(CommandError::text)?;
         Ok(Catalog::new(libraries)?)
     }
+}
+
+/// Checks a library as FUNCTION LOAD does, but on this thread and without a cluster. The error is Redis's text.
+pub fn check_library(text: Bytes) -> Result<(), String> {
+    let mut sandbox = Sandbox::new(Limits::default()).map_err(|error| error.to_string())?;
+    sandbox
+        .load(text, Arc::new(Mutex::new(Loading { since: Instant::now(), time_max: LOAD_TIME_MAX })))
+        .map(drop)
 }
 
 /// The host of a library while it registers its functions, when it cannot call commands.

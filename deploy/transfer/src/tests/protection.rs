@@ -1,0 +1,170 @@
+//! Users, passwords and Unix sockets in imports and restores, and dry runs that report what the import does.
+
+use std::process::ExitCode;
+
+use clap::Parser;
+use redis::{Value, cmd};
+use tempfile::tempdir;
+
+use super::import::{SYNC_AT_ONCE, following, replicated, whole};
+use super::support::Node;
+use crate::backup::backup;
+use crate::client::{Client, Server};
+use crate::dry_run::plan;
+use crate::import::{ImportArgs, Origin, load, preflight, run};
+use crate::live::{self, Source};
+use crate::protection::Copying;
+use crate::restore::restore;
+
+#[derive(Parser)]
+struct Line {
+    #[command(flatten)]
+    args: ImportArgs,
+}
+
+/// Runs `tercet import` with these arguments. Returns whether its exit code is 0, or its error.
+fn import(target: &Node, args: &str) -> Result<bool, String> {
+    let words = ["import", "--resp", target.client.address()].into_iter().chain(args.split(' '));
+    let code = run(Line::try_parse_from(words).unwrap().args);
+    code.map(|code| code == ExitCode::SUCCESS).map_err(|error| format!("{error:#}"))
+}
+
+fn client(login: &str, node: &Node) -> Client {
+    Client::new(Server::parse(&format!("redis://{login}@{}", node.client.address()), None).unwrap())
+}
+
+#[test]
+fn a_default_user_that_is_off_is_named_and_copied_on_request() {
+    let Some(mut redis) = Node::redis(&["--rename-command", "FLUSHALL", ""]) else { return };
+    for line in ["SET order 17", "ACL SETUSER app on >secret ~* &* +@all", "ACL SETUSER default off"] {
+        redis.run(line);
+    }
+    let mut target = Node::tercet();
+    let source = || Source::whole(client("app:secret", &redis), None).unwrap();
+    let warnings = preflight(&mut source(), &mut target.client, Copying::Users).unwrap();
+    let [default, disabled] = &warnings[..] else { panic!("{warnings:?}") };
+    assert!(default.contains("`default` is off") && default.contains("--default-user"), "{default}");
+    assert!(disabled.ends_with("`ACL SETUSER default -flushall`"), "{disabled}");
+    assert_eq!(
+        plan(Origin::Live(source().into()), &mut target.client, Copying::Users).unwrap().warnings,
+        warnings
+    );
+
+    let url = format!("redis://app:secret@{}", redis.client.address());
+    assert_eq!(import(&target, &format!("{url} --users --default-user --dry-run")), Ok(true));
+    assert_eq!(import(&target, &url), Ok(true));
+    assert_eq!(import(&target, &format!("{url} --verify")), Ok(true));
+    assert_eq!(import(&target, &format!("{url} --verify --users")), Ok(false));
+    assert_eq!(import(&target, &format!("{url} --users")), Ok(true));
+    assert_eq!(import(&target, &format!("{url} --verify --users")), Ok(true));
+    assert_eq!(import(&target, &format!("{url} --users --default-user")), Ok(true));
+    let get = cmd("GET").arg("order").clone();
+    assert!(target.client.another().call::<u64>(&get).unwrap_err().to_string().contains("NOAUTH"));
+    assert_eq!(client("app:secret", &target).call::<u64>(&get).unwrap(), 17);
+}
+
+#[test]
+fn a_password_is_missed_even_if_the_source_hides_its_users() {
+    let Some(mut redis) = Node::redis(&[]) else { return };
+    redis.run("SET order 17");
+    redis.run("ACL SETUSER default -acl -config");
+    let mut target = Node::tercet();
+    let warnings =
+        plan(Origin::Live(whole(&redis).into()), &mut target.client, Copying::NoUsers).unwrap().warnings;
+    let [changes, login] = &warnings[..] else { panic!("{warnings:?}") };
+    assert!(changes.starts_with("changes are missed") && login.contains("--password-file"), "{warnings:?}");
+    for options in ["--users", "--users --dry-run"] {
+        let error =
+            import(&target, &format!("redis://p%40ss@{} {options}", redis.client.address())).unwrap_err();
+        assert!(error.starts_with("--users") && error.contains("NOPERM"), "{error}");
+    }
+    assert!(target.contents().is_empty());
+    target.run("CONFIG SET requirepass other");
+    assert_eq!(
+        preflight(&mut whole(&redis), &mut client("other", &target), Copying::NoUsers).unwrap(),
+        [""; 0]
+    );
+}
+
+#[test]
+fn a_restore_says_that_the_password_does_not_come_along() {
+    let (dir, mut source, mut target) = (tempdir().unwrap(), Node::tercet(), Node::tercet());
+    source.run("CONFIG SET requirepass secret");
+    backup(&mut client("secret", &source), dir.path()).unwrap();
+    let warnings = restore(&mut target.client, dir.path(), false).unwrap().warnings;
+    assert!(matches!(&warnings[..], [only] if only.contains("lets anybody in: give")), "{warnings:?}");
+
+    let manifest = dir.path().join("manifest.json");
+    let text = std::fs::read_to_string(&manifest).unwrap();
+    std::fs::write(&manifest, text.replace(r#""users.acl""#, r#""more.rdb": "", "users.acl""#)).unwrap();
+    assert!(restore(&mut target.client, dir.path(), false).unwrap_err().to_string().contains("more.rdb"));
+}
+
+#[test]
+fn a_dry_run_names_what_the_users_rights_or_a_broken_library_keep_out() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let commands = [
+        cmd("MSET").arg(("mine:1", 1, "other", 1)).get_packed_command(),
+        cmd("SADD").arg(("mine:2", "a")).get_packed_command(),
+        cmd("FUNCTION").arg(("LOAD", "#!js name=a\n")).get_packed_command(),
+        cmd("FUNCTION")
+            .arg(("LOAD", "#!lua name=b\nredis.register_function('f', function() end)"))
+            .get_packed_command(),
+    ];
+    std::fs::write(&file, commands.concat()).unwrap();
+    for (rules, expected) in [("~*", (3, 1)), ("~mine:*", (2, 2)), ("~* -restore -function|load", (2, 3))] {
+        let mut target = Node::tercet();
+        target.run(&format!("ACL SETUSER loader on >secret &* +@all {rules}"));
+        let (mut client, origin) = (client("loader:secret", &target), || Origin::files(file.path()).unwrap());
+        let plan = plan(origin(), &mut client, Copying::NoUsers).unwrap();
+        assert!(target.contents().is_empty());
+        let loaded = load(origin(), &mut client).unwrap();
+        assert_eq!([(plan.keys, plan.refused), (loaded.keys, loaded.refused)], [expected; 2], "{rules}");
+    }
+}
+
+#[test]
+fn users_keep_their_selectors_and_their_rules_about_missing_commands() {
+    let (mut source, mut target) = (Node::tercet(), Node::tercet());
+    source.run(r#"ACL SETUSER app on >secret ~a +@all -vadd -@array -@dangerous "(~b) +get)""#);
+    let options = live::Options { users: true, ..live::Options::default() };
+    assert_eq!(
+        plan(Origin::Live(whole(&source).into()), &mut target.client, Copying::Users).unwrap().users,
+        1
+    );
+    assert_eq!(live::import(&mut whole(&source), &mut target.client, &options).unwrap().users, 1);
+    assert_eq!(target.run("ACL LIST"), source.run("ACL LIST"));
+}
+
+#[test]
+fn options_for_a_server_are_refused_with_a_file() {
+    let target = Node::tercet();
+    for option in ["--follow", "--users", "--one-node", "--source-ca a", "--source-cert a --source-key b"] {
+        let name = option.split(' ').next().unwrap();
+        let expected = format!("{name} needs a running server, not a file");
+        assert_eq!(import(&target, &format!("dump.rdb {option}")), Err(expected));
+    }
+}
+
+#[test]
+fn a_unix_socket_is_imported_and_followed() {
+    let dir = tempdir().unwrap();
+    let path = dir.path().join("r.sock").to_str().unwrap().to_owned();
+    let Some(mut redis) = Node::redis(&[&["--unixsocket", &path], &SYNC_AT_ONCE[..]].concat()) else {
+        return;
+    };
+    for line in ["SET far 1", "MOVE far 2", "SET near 1"] {
+        redis.run(line);
+    }
+    let mut target = Node::tercet();
+    assert!(import(&target, &path).unwrap_err().contains("NOAUTH"));
+    assert_eq!(import(&target, &format!("unix://{path}?db=2&password=p%40ss")), Ok(true));
+    assert_eq!(Vec::from_iter(target.contents()), [r#"{"db":2,"key":"far","type":"string","value":"1"}"#]);
+
+    let socket = Client::new(Server::parse(&format!("unix://:p%40ss@{path}"), None).unwrap());
+    assert!(!socket.at("/announced.sock:1").server().is_socket);
+    following(Source::whole(socket, None).unwrap(), &mut target, |target| {
+        replicated(&mut redis, "INCR near");
+        assert_eq!(target.run("GET near"), Value::BulkString("2".into()));
+    });
+}
