@@ -55,8 +55,12 @@ impl Pages {
         if !matches!(*method, Method::GET | Method::HEAD) {
             return text(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD\n");
         }
-        let is_about_replica = uri.query() == Some("scope=replica");
+        let scope = uri.query().unwrap_or_default().split('&').find_map(|pair| pair.strip_prefix("scope="));
+        let is_about_replica = scope == Some("replica");
         match uri.path() {
+            "/readyz" if scope.is_some_and(|scope| !["", "replica"].contains(&scope)) => {
+                text(StatusCode::BAD_REQUEST, "the only `scope` of a worker is `replica`\n")
+            }
             "/healthz" => text(StatusCode::OK, "ok\n"),
             "/readyz" if !*self.open.borrow() => {
                 text(StatusCode::SERVICE_UNAVAILABLE, "the database is not open\n")
@@ -139,6 +143,8 @@ mod tests {
         open.send_replace(true);
         assert_eq!(status("/readyz"), StatusCode::OK);
         assert_eq!(status("/readyz?scope=replica"), StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(status("/readyz?_=1&scope=replica"), StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(status("/readyz?scope=replicas"), StatusCode::BAD_REQUEST);
         pages.heard.caught_up.store(true, Ordering::Relaxed);
         assert_eq!(status("/readyz?scope=replica"), StatusCode::OK);
         pages.heard.is_failing.store(true, Ordering::Relaxed);

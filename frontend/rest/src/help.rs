@@ -55,6 +55,7 @@ fn text(text: impl IntoResponse) -> Response {
 ///
 /// Clients that do not ask for HTML get a list of the routes.
 #[utoipa::path(get, path = "/", tag = "Cluster",
+    params(("key" = Option<String>, Query, description = "The key whose copies the page shows"), path::Selection),
     responses((status = 200, description = "The page", content(("text/html"), ("text/plain")))))]
 pub(super) async fn index(caller: Caller, target: Uri, headers: HeaderMap) -> Result<Response, Problem> {
     let page = match accepts(&headers, "text/html") {
@@ -99,7 +100,16 @@ pub(super) async fn healthz() -> Response {
 #[into_params(parameter_in = Query)]
 struct ReadyQuery {
     /// With `frontend`, it is enough that this frontend can serve some keys. For load balancers.
-    scope: Option<String>,
+    #[param(inline)]
+    scope: Option<Scope>,
+}
+
+#[derive(Deserialize, ToSchema, PartialEq)]
+#[serde(rename_all = "lowercase")]
+enum Scope {
+    #[serde(alias = "")]
+    Cluster,
+    Frontend,
 }
 
 /// Whether keys can be read and written.
@@ -126,8 +136,10 @@ struct ShortCondition {
     responses((status = 200, description = "Ready", body = Readiness),
         (status = 503, description = "Not ready", body = Readiness)))]
 pub(super) async fn readyz(State(app): State<Arc<App>>, target: Uri) -> Response {
-    let is_about_frontend =
-        path::query(&target).is_ok_and(|query: ReadyQuery| query.scope.as_deref() == Some("frontend"));
+    let is_about_frontend = match path::query::<ReadyQuery>(&target) {
+        Ok(query) => query.scope == Some(Scope::Frontend),
+        Err(problem) => return problem.into_response(),
+    };
     // A probe of this frontend must not wait for another one.
     let cluster = if is_about_frontend {
         app.coordinator.frontend_status()

@@ -12,7 +12,7 @@ use super::body::Pieces;
 use super::caller::Caller;
 use super::collection;
 use super::condition::{Conditions, Verdict, describe};
-use super::headers::{describe_expiry, refuse_encoded};
+use super::headers::describe_expiry;
 use super::path::{KV, Selection, WriteQuery};
 use super::problem::Problem;
 
@@ -22,7 +22,7 @@ pub(super) const TEXT: HeaderValue = HeaderValue::from_static("text/plain; chars
 ///
 /// The body becomes the value, whatever its `Content-Type`.
 #[utoipa::path(method(post, put), path = "/api/kv/{key}", tag = "Text",
-    params(WriteQuery, Conditions), request_body(content_type = "application/octet-stream"),
+    params(WriteQuery, Selection, Conditions), request_body(content_type = "application/octet-stream"),
     responses((status = 200, description = "`Stored successfully.` and the replicas", body = String),
         (status = 412), (status = 415)))]
 pub(super) async fn write(caller: Caller, request: Request) -> Result<Response, Problem> {
@@ -31,7 +31,6 @@ pub(super) async fn write(caller: Caller, request: Request) -> Result<Response, 
     caller.permit("set", Some(&key))?;
     let ttl = WriteQuery::ttl_of(request.uri())?;
     let conditions = Conditions::of(request.headers())?;
-    refuse_encoded(request.headers())?;
     let mut body = caller.receive(request.into_body()).await?;
     let value = std::mem::take(&mut body.value);
 

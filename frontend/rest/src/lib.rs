@@ -38,6 +38,7 @@ mod scrub;
 mod server;
 mod socket;
 mod sse;
+mod stated;
 pub mod subrequest;
 mod traced;
 mod unread;

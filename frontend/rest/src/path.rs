@@ -57,17 +57,12 @@ pub(super) struct Selection {
     db: Option<u16>,
 }
 
-/// Unknown parameters are refused: a misspelled `ttl` would keep the value for ever.
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
 pub(super) struct WriteQuery {
     /// Seconds until the key expires. Without it, the key does not expire.
     #[param(minimum = 1, maximum = 10_000_000_000_i64)]
     ttl: Option<i64>,
-    /// The number of the database, 0 by default.
-    #[serde(rename = "db")]
-    _database: Option<u16>,
 }
 
 impl WriteQuery {

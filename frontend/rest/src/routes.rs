@@ -23,7 +23,7 @@ use super::problem::{Kind, Problem};
 use super::subrequest::{Forwarder, SubrequestContext};
 use super::v1::elements::{documents, hashes, lists, sets, streams, zsets};
 use super::v1::{batch, changes, keys, list};
-use super::{App, fan_out, frontends, help, kv, listing, openapi, page, scrub, upstash, workers};
+use super::{App, fan_out, frontends, help, kv, listing, openapi, page, scrub, stated, upstash, workers};
 
 #[rustfmt::skip] // A table.
 fn routes() -> Vec<(&'static str, Endpoint, MethodRouter<Arc<App>>)> {
@@ -86,13 +86,13 @@ fn routes() -> Vec<(&'static str, Endpoint, MethodRouter<Arc<App>>)> {
 }
 
 pub(super) fn router(app: Arc<App>) -> Router {
-    let gated = |endpoint| from_fn_with_state((app.clone(), endpoint), gate);
+    let gated = |endpoint, route| from_fn_with_state(Gate { app: app.clone(), endpoint, route }, gate);
     let mut router = Router::new();
     for (path, endpoint, methods) in routes() {
-        router = router.route(path, methods.route_layer(gated(endpoint)));
+        router = router.route(path, methods.route_layer(gated(endpoint, Some(path.replace('*', "").into()))));
     }
-    let command = upstash::path_command.layer(gated(Endpoint::Upstash));
-    let unknown = help::unknown_path.layer(gated(Endpoint::Unknown));
+    let command = upstash::path_command.layer(gated(Endpoint::Upstash, None));
+    let unknown = help::unknown_path.layer(gated(Endpoint::Unknown, None));
     let fallback = |State(app): State<Arc<App>>, request: Request| async move {
         match upstash::is_path_command(&app, request.method(), request.uri()) {
             true => command.call(request, app).await,
@@ -101,22 +101,27 @@ pub(super) fn router(app: Arc<App>) -> Router {
     };
     router
         .fallback(fallback)
-        .method_not_allowed_fallback(help::method_not_allowed.layer(gated(Endpoint::Unknown)))
+        .method_not_allowed_fallback(help::method_not_allowed.layer(gated(Endpoint::Unknown, None)))
         .with_state(app)
 }
 
 /// Builds the router for subrequests whose body holds Redis commands. It ignores the path.
 pub(super) fn commands_router(app: Arc<App>) -> Router {
-    let gated = from_fn_with_state((app.clone(), Endpoint::Upstash), gate);
+    let gated = from_fn_with_state(Gate { app: app.clone(), endpoint: Endpoint::Upstash, route: None }, gate);
     Router::new().fallback(upstash::subrequest::run.layer(gated)).with_state(app)
 }
 
+/// The state of the gate in front of one route.
+#[derive(Clone)]
+struct Gate {
+    app: Arc<App>,
+    endpoint: Endpoint,
+    /// The route's path as the OpenAPI document writes it. The fallbacks have none.
+    route: Option<Arc<str>>,
+}
+
 /// The middleware that every request goes through. It measures the request, and admits or refuses it.
-async fn gate(
-    State((app, endpoint)): State<(Arc<App>, Endpoint)>,
-    mut request: Request,
-    next: Next,
-) -> Response {
+async fn gate(State(Gate { app, endpoint, route }): State<Gate>, request: Request, next: Next) -> Response {
     let mut observation = app.requests.start(endpoint);
     app.access.prepare(endpoint).await;
     let guard =
@@ -127,8 +132,17 @@ async fn gate(
         Err(_) if is_passed_on && app.gateway.failover.is_leaving() => Ok(()),
         confirmed => confirmed.map_err(Problem::from),
     };
-    let mut response = match confirmed.and_then(|()| app.access.admit(endpoint, &request)) {
+    let is_subrequest = request.extensions().get::<Arc<SubrequestContext>>().is_some();
+    let admitted = match confirmed.and_then(|()| app.access.admit(endpoint, &request)) {
+        // The frontend that has made the subrequest has checked the client's request.
+        Ok(identity) if is_subrequest => Ok((identity, request)),
         Ok(identity) => {
+            stated::check(&app, endpoint, route.as_deref(), request).await.map(|it| (identity, it))
+        }
+        Err(problem) => Err(problem),
+    };
+    let mut response = match admitted {
+        Ok((identity, mut request)) => {
             request.extensions_mut().insert(identity);
             match request.extensions_mut().remove::<Arc<dyn Forwarder>>() {
                 Some(forwarder) if fan_out::takes(endpoint, &request) => {

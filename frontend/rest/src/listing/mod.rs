@@ -54,7 +54,6 @@ const NEXT_CURSOR: HeaderName = HeaderName::from_static("x-tercet-next-cursor");
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
 struct ListQuery {
     /// Answer with one page of about so many pairs, instead of all.
     #[param(minimum = 1, maximum = 10_000)]

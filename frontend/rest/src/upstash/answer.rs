@@ -31,9 +31,15 @@ pub(super) struct Format {
 
 impl Format {
     pub(super) fn of(headers: &HeaderMap) -> Result<Self, Problem> {
-        let is =
-            |name, value| headers.get(name).is_some_and(|sent| sent.as_bytes().eq_ignore_ascii_case(value));
-        match (is("upstash-encoding", b"base64"), is("upstash-response-format", b"resp2")) {
+        let is = |name: &str, value: &str, default: &str| match headers.get(name).map(|sent| sent.as_bytes())
+        {
+            Some(sent) if sent.eq_ignore_ascii_case(value.as_bytes()) => Ok(true),
+            Some(sent) if !sent.is_empty() && !sent.eq_ignore_ascii_case(default.as_bytes()) => {
+                Err(Problem::bad_request(format!("ERR the header `{name}` is `{value}` or `{default}`")))
+            }
+            _ => Ok(false),
+        };
+        match (is("upstash-encoding", "base64", "none")?, is("upstash-response-format", "resp2", "json")?) {
             (true, true) => Err(Problem::bad_request("ERR base64 is only for answers in JSON")),
             (base64, resp2) => Ok(Self { base64, resp2 }),
         }

@@ -141,6 +141,11 @@ fn path_words(target: &Uri, body: &Bytes) -> Result<Words, Problem> {
     Ok(words)
 }
 
+/// Whether a path names a command that streams its replies. Its query then gives no arguments.
+pub(super) fn is_streaming_path(target: &Uri) -> bool {
+    path::segment(target, 1).is_ok_and(|name| is_streaming(&vec![name]))
+}
+
 fn is_streaming(command: &Words) -> bool {
     STREAMING.iter().any(|name| command[0].eq_ignore_ascii_case(name.as_bytes()))
 }

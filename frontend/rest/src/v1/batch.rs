@@ -18,7 +18,7 @@ use utoipa::ToSchema;
 use super::done::Done;
 use super::item::{Document, quoted};
 use super::keys::status;
-use super::store::{self, Operation};
+use super::store::{self, Expiry, Operation};
 use super::value::{AnyValue, NewValue, Type};
 use crate::caller::Caller;
 use crate::condition::Conditions;
@@ -210,7 +210,13 @@ impl BatchOperation {
             (Verb::Put, Some(value)) => {
                 let value =
                     NewValue::parse(self.r#type.unwrap_or_default(), &value, self.content_type.as_deref())?;
-                Operation::put(caller, key, conditions, value, path::check_ttl(self.ttl)?)
+                Operation::put(
+                    caller,
+                    key,
+                    conditions,
+                    value,
+                    path::check_ttl(self.ttl)?.map(Expiry::Seconds),
+                )
             }
             (Verb::Put, None) => Err(Problem::bad_request("`put` needs a `value`")),
             (Verb::Get, None) if is_bare => Operation::get(caller, key, conditions),

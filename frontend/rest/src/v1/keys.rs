@@ -9,15 +9,16 @@ use utoipa::ToSchema;
 
 use super::done::Done;
 use super::item::{Document, JSON_TAG_SUFFIX, quoted};
-use super::store::{self, Operation};
+use super::store::{self, Expiry, Operation};
 use super::value::{AnyValue, NewValue, Type};
 use crate::body::{OCTET_STREAM, respond};
 use crate::caller::Caller;
 use crate::condition::{Conditions, Verdict};
-use crate::headers::{accepts, describe_expiry, is_media_type, refuse_encoded};
+use crate::headers::{accepts, describe_expiry, is_media_type};
 use crate::json::{self, JSON};
-use crate::path::{Selection, WriteQuery};
+use crate::path::{Selection, WriteQuery, check_ttl};
 use crate::problem::Problem;
+use crate::stated::check_fields;
 
 pub(crate) const PREFIX: &str = "/v1/kv/";
 /// The media type that marks a body as a [`TypedValue`], rather than the value's own bytes.
@@ -30,6 +31,34 @@ struct TypedValue {
     value: AnyValue,
     /// The `Content-Type` to keep with a string.
     content_type: Option<String>,
+    /// Seconds until the key expires, like the parameter `ttl`.
+    #[schema(minimum = 1, maximum = 10_000_000_000_i64)]
+    ttl: Option<i64>,
+    /// When the key expires, in milliseconds since 1970, unless a `ttl` is given.
+    expires_at_ms: Option<i64>,
+}
+
+impl TypedValue {
+    /// The fields of this struct, followed by those with which `GET` describes where a document came from.
+    const FIELDS: [&str; 7] = ["type", "value", "content_type", "ttl", "expires_at_ms", "key", "etag"];
+
+    /// Returns the expiry that the body and the parameter `ttl` ask for.
+    fn expiry(&self, parameter: Option<i64>) -> Result<Option<Expiry>, Problem> {
+        match (parameter, check_ttl(self.ttl)?, self.expires_at_ms) {
+            (Some(one), Some(other), _) if one != other => {
+                Err(Problem::bad_request("the query and the body give different values of `ttl`"))
+            }
+            (Some(seconds), ..) | (_, Some(seconds), _) => Ok(Some(Expiry::Seconds(seconds))),
+            (None, None, Some(at)) => {
+                let seconds = at.saturating_sub(UnixMillis::now().0).saturating_add(999) / 1_000;
+                let detail =
+                    "`expires_at_ms` has passed, or is centuries away: leave it out, or give a `ttl`";
+                check_ttl(Some(seconds)).map_err(|_| Problem::bad_request(detail))?;
+                Ok(Some(Expiry::At(UnixMillis(at))))
+            }
+            (None, None, None) => Ok(None),
+        }
+    }
 }
 
 /// Read a value
@@ -95,7 +124,7 @@ pub(crate) async fn get_value(caller: Caller, request: Request) -> Result<Respon
 ///
 /// The body becomes a string, whatever the key held before, and its `Content-Type` is kept. A body
 /// of type `application/vnd.tercet+json` describes a value of any type instead.
-#[utoipa::path(put, path = "/v1/kv/{key}", tag = "Keys", params(WriteQuery, Conditions),
+#[utoipa::path(put, path = "/v1/kv/{key}", tag = "Keys", params(WriteQuery, Selection, Conditions),
     request_body(content(("application/octet-stream"),
         (TypedValue = "application/vnd.tercet+json", example = json!({"type": "hash", "value": {"name": "Ada"}})))),
     responses(
@@ -107,17 +136,25 @@ pub(crate) async fn put_value(caller: Caller, request: Request) -> Result<Respon
     let key = caller.app.key(PREFIX, &request.uri)?;
     let ttl = WriteQuery::ttl_of(&request.uri)?;
     let conditions = Conditions::of(&request.headers)?;
-    refuse_encoded(&request.headers)?;
     let media_type = request.headers.get(header::CONTENT_TYPE);
-    let (value, body) = if is_typed(&request.headers) {
+    let (value, expiry, body) = if is_typed(&request.headers) {
         let body = caller.receive_json(body).await?;
         let typed: TypedValue = json::parse_object(&body.value)?;
-        (NewValue::parse(typed.r#type, &typed.value, typed.content_type.as_deref())?, body)
+        check_fields(&body.value, &TypedValue::FIELDS)?;
+        (
+            NewValue::parse(typed.r#type, &typed.value, typed.content_type.as_deref())?,
+            typed.expiry(ttl)?,
+            body,
+        )
     } else {
         let body = caller.receive(body).await?;
-        (NewValue::string(body.value.clone(), media_type.map(HeaderValue::as_bytes))?, body)
+        (
+            NewValue::string(body.value.clone(), media_type.map(HeaderValue::as_bytes))?,
+            ttl.map(Expiry::Seconds),
+            body,
+        )
     };
-    let put = Operation::put(&caller, key, conditions, value, ttl)?;
+    let put = Operation::put(&caller, key, conditions, value, expiry)?;
     let id = caller.command_id(put.key(), std::slice::from_ref(&body.value)).await?;
     acknowledge(store::one(&caller, put, id).await?)
 }

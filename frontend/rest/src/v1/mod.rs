@@ -12,4 +12,4 @@ pub(super) mod list;
 pub(super) mod media_types;
 pub(super) mod resume;
 mod store;
-mod value;
+pub(crate) mod value;

@@ -51,6 +51,23 @@ enum Action {
     Delete,
 }
 
+/// The end of a stored value's life. Its number has been checked, so that no command refuses it.
+#[derive(Clone, Copy)]
+pub(super) enum Expiry {
+    Seconds(i64),
+    At(UnixMillis),
+}
+
+impl Expiry {
+    /// Returns the option of SET and the command that set this expiry, and the argument of either.
+    fn words(self) -> (&'static str, &'static str, Bytes) {
+        match self {
+            Self::Seconds(seconds) => ("ex", "expire", seconds.to_string().into()),
+            Self::At(at) => ("pxat", "pexpireat", at.0.to_string().into()),
+        }
+    }
+}
+
 impl Operation {
     fn new(caller: &Caller, key: Key, conditions: Conditions, action: Action) -> Result<Self, Problem> {
         // A condition reveals something about the value, so it needs the permission to read.
@@ -79,14 +96,13 @@ impl Operation {
         Ok(delete)
     }
 
-    /// Creates an operation that stores `value` at `key` under the given conditions. `ttl` is in seconds, and
-    /// must have been checked.
+    /// Creates an operation that stores `value` at `key` under the given conditions.
     pub(super) fn put(
         caller: &Caller,
         key: Key,
         conditions: Conditions,
         value: NewValue,
-        ttl: Option<i64>,
+        expiry: Option<Expiry>,
     ) -> Result<Self, Problem> {
         let (media_type, record) = match &value {
             NewValue::String { bytes, media_type: Some(name) } => {
@@ -97,37 +113,37 @@ impl Operation {
         let mut put = Self::new(caller, key, conditions, Action::Put { media_type, bytes: value.bytes() })?;
         let record_command = if record.is_some() { "set" } else { "del" };
         put.record_call = Some(call(&caller.app, record_command, &put.record, Vec::from_iter(record))?);
-        let ttl = ttl.map(|seconds| Bytes::from(seconds.to_string()));
-        match (value, ttl) {
+        match (value, expiry) {
             (NewValue::String { bytes, .. }, None) => put.add(caller, "set", vec![bytes])?,
-            (NewValue::String { bytes, .. }, Some(ttl)) => {
-                put.add(caller, "set", vec![bytes, "ex".into(), ttl])?
+            (NewValue::String { bytes, .. }, Some(expiry)) => {
+                let (option, _, time) = expiry.words();
+                put.add(caller, "set", vec![bytes, option.into(), time])?
             }
-            (NewValue::Collection { command, calls }, ttl) => put.rebuild(caller, command, calls, ttl)?,
-            (NewValue::Json(text), ttl) => {
+            (NewValue::Collection { command, calls }, _) => put.rebuild(caller, command, calls, expiry)?,
+            (NewValue::Json(text), _) => {
                 let max = caller.app.coordinator.value_bytes_max();
                 if text.len() > max {
                     return Err(OpError::ValueTooLarge { len: text.len(), max }.into());
                 }
-                put.rebuild(caller, "json.set", vec![vec!["$".into(), text]], ttl)?;
+                put.rebuild(caller, "json.set", vec![vec!["$".into(), text]], expiry)?;
             }
         }
         Ok(put)
     }
 
     /// Adds the commands that replace the key by a new collection: DEL, then `command` once for each argument
-    /// list in `calls`, and EXPIRE if there is a `ttl`. The arguments must have been validated, so that no
+    /// list in `calls`, and one that sets the `expiry`. The arguments must have been validated, so that no
     /// command fails halfway.
     fn rebuild(
         &mut self,
         caller: &Caller,
         command: &'static str,
         calls: Vec<Words>,
-        ttl: Option<Bytes>,
+        expiry: Option<Expiry>,
     ) -> Result<(), Problem> {
         self.add(caller, "del", Vec::new())?;
         calls.into_iter().try_for_each(|arguments| self.add(caller, command, arguments))?;
-        ttl.map_or(Ok(()), |ttl| self.add(caller, "expire", vec![ttl]))
+        expiry.map(Expiry::words).map_or(Ok(()), |(_, command, time)| self.add(caller, command, vec![time]))
     }
 
     fn add(&mut self, caller: &Caller, command: &'static str, arguments: Words) -> Result<(), Problem> {

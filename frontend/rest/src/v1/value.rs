@@ -209,7 +209,7 @@ impl<'de> Deserialize<'de> for Score {
 }
 
 /// A JSON object as a list of names and values, which keeps the order of its members.
-pub(super) struct Pairs<V>(pub(super) Vec<(Text, V)>);
+pub(crate) struct Pairs<V>(pub(crate) Vec<(Text, V)>);
 
 impl<V: Serialize> Serialize for Pairs<V> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {

@@ -10,5 +10,6 @@ mod kv;
 mod limits;
 mod listing;
 mod pages;
+mod stated;
 mod upstash;
 mod v1;

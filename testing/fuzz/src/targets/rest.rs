@@ -105,6 +105,12 @@ impl Server {
         }
         let expected = expected.expect("only a sound path is stored under");
         assert_eq!(self.keys(), [expected]);
+        // Only a write takes `ttl`.
+        let is_ttl = |pair: &str| pair.split('=').next().and_then(decode).is_some_and(|name| name == b"ttl");
+        let query =
+            Vec::from_iter(target.query().unwrap_or_default().split('&').filter(|pair| !is_ttl(pair)));
+        let target =
+            &Uri::try_from(format!("{}?{}", target.path(), query.join("&"))).expect("its parts were valid");
         let raw = target.path().trim_start_matches(KV);
         if raw != "workers" && !raw.starts_with("worker/") {
             let read = self.request(Method::GET, target, b"");

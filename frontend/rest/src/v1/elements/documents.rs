@@ -3,27 +3,23 @@
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
-use http::{HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderValue, StatusCode, header};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::{Collection, found, text};
 use crate::body::respond;
+use crate::headers::is_media_type;
 use crate::json::JSON;
-use crate::path;
+use crate::path::{self, Selection};
 use crate::problem::Problem;
 
-/// Unknown parameters are refused: with a misspelled `path`, a write would hit the whole document.
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
 struct PathQuery {
     /// A JSONPath such as `$.tags[*]`, or a path to one value such as `.name`. By default the whole document.
     #[param(example = "$.name")]
     path: Option<String>,
-    /// The number of the database, 0 by default.
-    #[serde(rename = "db")]
-    _database: Option<u16>,
 }
 
 impl Collection {
@@ -42,7 +38,7 @@ impl Collection {
 /// Read a document or a part of it
 ///
 /// As `JSON.GET`: a path that begins with `$` gives an array of its matches.
-#[utoipa::path(get, path = "/v1/json/{key}", tag = "JSON", params(PathQuery),
+#[utoipa::path(get, path = "/v1/json/{key}", tag = "JSON", params(PathQuery, Selection),
     responses((status = 200, description = "The value", body = serde_json::Value), (status = 404), (status = 409)))]
 pub(crate) async fn get_json(mut document: Collection) -> Result<Response, Problem> {
     let value = found(document.run("json.get", vec![document.path()?]).await?)?;
@@ -52,7 +48,7 @@ pub(crate) async fn get_json(mut document: Collection) -> Result<Response, Probl
 /// Set a document or a part of it
 ///
 /// As `JSON.SET`: the last name in the path may be new.
-#[utoipa::path(put, path = "/v1/json/{key}", tag = "JSON", params(PathQuery), request_body = serde_json::Value,
+#[utoipa::path(put, path = "/v1/json/{key}", tag = "JSON", params(PathQuery, Selection), request_body = serde_json::Value,
     responses((status = 204, description = "Stored"), (status = 404), (status = 409)))]
 pub(crate) async fn put_json(document: Collection, body: Body) -> Result<StatusCode, Problem> {
     document.write("json.set", body).await
@@ -61,15 +57,26 @@ pub(crate) async fn put_json(document: Collection, body: Body) -> Result<StatusC
 /// Merge a patch into a document
 ///
 /// As `JSON.MERGE`, which follows RFC 7396: a null removes a member.
-#[utoipa::path(patch, path = "/v1/json/{key}", tag = "JSON", params(PathQuery),
+#[utoipa::path(patch, path = "/v1/json/{key}", tag = "JSON", params(PathQuery, Selection),
     request_body(content = serde_json::Value, content_type = "application/merge-patch+json"),
     responses((status = 204, description = "Merged"), (status = 404), (status = 409)))]
-pub(crate) async fn patch_json(document: Collection, body: Body) -> Result<StatusCode, Problem> {
+pub(crate) async fn patch_json(
+    document: Collection,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<StatusCode, Problem> {
+    let media_type = headers.get(header::CONTENT_TYPE).and_then(|sent| sent.to_str().ok());
+    // As a merge patch, the list of operations would replace the document.
+    if media_type.is_some_and(|sent| is_media_type(sent, "application/json-patch+json")) {
+        return Err(Problem::bad_request(
+            "the body must be a JSON Merge Patch (RFC 7396), and not a JSON Patch",
+        ));
+    }
     document.write("json.merge", body).await
 }
 
 /// Delete a document or a part of it
-#[utoipa::path(delete, path = "/v1/json/{key}", tag = "JSON", params(PathQuery),
+#[utoipa::path(delete, path = "/v1/json/{key}", tag = "JSON", params(PathQuery, Selection),
     responses((status = 204, description = "Deleted"), (status = 404), (status = 409)))]
 pub(crate) async fn delete_json(mut document: Collection) -> Result<StatusCode, Problem> {
     found(document.run("json.del", vec![document.path()?]).await?).map(|_| StatusCode::NO_CONTENT)

@@ -23,8 +23,6 @@ use crate::App;
 use crate::body::{OCTET_STREAM, respond};
 use crate::caller::Caller;
 use crate::channel::{Channel, Words};
-use crate::condition::Conditions;
-use crate::headers::refuse_encoded;
 use crate::json::{self, Text};
 use crate::path::{self, Limit};
 use crate::problem::{Kind, Problem};
@@ -45,11 +43,6 @@ impl FromRequestParts<Arc<App>> for Collection {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, app: &Arc<App>) -> Result<Self, Problem> {
-        refuse_encoded(&parts.headers)?;
-        // To ignore a condition would make the write unconditional.
-        if !parts.method.is_safe() && !Conditions::of(&parts.headers)?.is_empty() {
-            return Err(Problem::bad_request("elements have no ETags; conditions are for /v1/kv/{key}"));
-        }
         let caller = Caller::from_request_parts(parts, app).await?;
         let (key, element) = (path::segment(&parts.uri, 3)?, path::segment(&parts.uri, 5)?);
         Ok(Self { caller, target: parts.uri.clone(), key, element, held: Reserved::default() })
