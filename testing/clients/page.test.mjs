@@ -154,6 +154,15 @@ test("the browser takes many keys and large values in parts", async (t) => {
   await checkLayout(page, "browser");
 });
 
+test("a search for a part of a name offers the patterns that find it", async (t) => {
+  await call("SET", "hinted:1", "v");
+  const page = await open(t, "/");
+  await shows(page, "#frontends", /frontend2 (standby|active)/);
+  await search(page, "hinted");
+  await page.getByRole("button", { name: "hinted*", exact: true }).click();
+  await shows(page, "#keys", "hinted:1");
+});
+
 test("a search that is not finished says so", async (t) => {
   const page = await open(t, "/");
   const keys = Array.from({ length: 5000 }, (_, at) => ({ key: `key:${at}`, type: "string" }));

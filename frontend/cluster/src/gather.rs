@@ -96,7 +96,7 @@ pub(super) fn status(cluster: &Cluster) -> ClusterStatus {
         healing,
         next_failure: survey.next_failure,
         frontends: Vec::new(),
-        loads: vec![cluster.shard_load()],
+        loads: Vec::from_iter(cluster.shard_load()),
         pressure: Vec::new(),
         replication: Default::default(),
         damaged: cluster.damaged_keys(),
@@ -277,7 +277,8 @@ fn worker(worker: WorkerView, clock_skew_seconds: i64) -> WorkerStatus {
         heartbeat_age_ms: seen.map(|s| s.age.as_millis() as u64),
         last_heartbeat_ms: seen.map(|s| s.last_beat.0),
         database_commits: seen.map(|s| s.report.database_commits),
-        commit_micros: seen.map(|s| s.report.commit_micros),
+        // A worker reports 0 until it has measured a commit.
+        commit_micros: seen.map(|s| s.report.commit_micros).filter(|micros| *micros > 0),
         write_backlog: seen.map(|s| s.report.write_backlog),
         disk_free_bytes: seen.filter(|s| s.report.disk_total_bytes > 0).map(|s| s.report.disk_free_bytes),
         keys: seen.map(|s| s.report.keys),

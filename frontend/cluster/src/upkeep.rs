@@ -34,16 +34,21 @@ impl Cluster {
     /// dropped.
     pub(crate) async fn run_upkeep(&self) {
         let slots = self.partitions.to_string();
-        let (operations, keys) = (m::SHARD_OPERATIONS.counter(&[&slots]), m::SHARD_KEYS.share(&[&slots]));
+        let (operations, stalled) =
+            (m::SHARD_OPERATIONS.counter(&[&slots]), m::SHARD_STALLED.share(&[&slots]));
         let (owned, page_bytes) = (m::PARTITIONS_OWNED.share(&[]), m::PAGE_CACHE_BYTES.share(&[]));
-        let (stalled, bytes) = (m::SHARD_STALLED.share(&[&slots]), m::SHARD_BYTES.share(&[&slots]));
+        // These series begin with the first count, so that they do not show an empty shard until then.
+        let mut size = None;
         loop {
             stalled.set(self.is_stalled().into());
             self.refresh();
             self.healing.adjust_throttles();
-            let load = self.shard_load();
-            keys.set(load.keys);
-            bytes.set(load.bytes);
+            if let Some(load) = self.shard_load() {
+                let [keys, bytes] = size
+                    .get_or_insert_with(|| [m::SHARD_KEYS.share(&[&slots]), m::SHARD_BYTES.share(&[&slots])]);
+                keys.set(load.keys);
+                bytes.set(load.bytes);
+            }
             page_bytes.set(self.pages.pager.cached_bytes() as u64);
             if let Some(formed) = self.formed() {
                 owned.set(formed.owned() as u64);
@@ -92,15 +97,16 @@ impl Cluster {
         self.traffic.per_second.load(Ordering::Relaxed)
     }
 
-    pub(super) fn shard_load(&self) -> ShardLoad {
+    /// Returns the shard's size and rate, or `None` until this frontend has counted its keys.
+    pub(super) fn shard_load(&self) -> Option<ShardLoad> {
         let (mut total, retired) = (KeyCount::default(), self.numbering.layout().retired);
-        let counts = self.census.last().into_iter().flatten();
+        let counts = self.census.last()?.into_iter();
         counts.filter(|(stored, _)| !retired.contains(stored)).for_each(|(_, count)| total += count);
-        ShardLoad {
+        Some(ShardLoad {
             first_slot: *self.partitions.slots().start(),
             keys: total.live,
             bytes: total.bytes,
             operations_per_second: self.operations_per_second(),
-        }
+        })
     }
 }

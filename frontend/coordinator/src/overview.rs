@@ -4,7 +4,7 @@
 use std::fmt;
 
 use crate::health::Severity;
-use crate::status::{Breaker, ClusterStatus, Health, Role, WorkerStatus};
+use crate::status::{Breaker, ClusterStatus, Health, Role, ShardStatus, WorkerStatus};
 
 /// Describes a worker in a word or two. States that need attention are in capitals.
 pub fn worker_state(worker: &WorkerStatus) -> &'static str {
@@ -78,6 +78,39 @@ impl fmt::Display for FailureCost {
     }
 }
 
+/// The words for a size whose first count has not finished, as just after a failover.
+pub const NOT_COUNTED: &str = "not counted yet";
+
+/// The size of the data, as far as it has been counted.
+#[derive(Debug, PartialEq, Eq)]
+pub struct DataSize {
+    pub keys: u64,
+    pub bytes: u64,
+    /// Whether the figures lack a shard that is moving, or whose keys have yet to be counted.
+    pub is_partial: bool,
+}
+
+impl DataSize {
+    /// Returns `None` if nothing is known. Empty shards say nothing about the others, so that is never a size of 0.
+    pub fn of(status: &ClusterStatus) -> Option<Self> {
+        let loads = &status.loads;
+        let is_partial =
+            loads.is_empty() || status.is_sharded() && status.served_shards() != Some(loads.len());
+        let (keys, bytes) = (loads.iter().map(|it| it.keys).sum(), loads.iter().map(|it| it.bytes).sum());
+        (keys > 0 || !is_partial).then_some(Self { keys, bytes, is_partial })
+    }
+
+    /// Returns the words that must follow the figures. They are empty or begin with a space.
+    pub fn scope(&self) -> &'static str {
+        if self.is_partial { " in the shards that are counted so far" } else { "" }
+    }
+}
+
+/// Says why a shard has no figures.
+pub fn without_load(shard: &ShardStatus) -> &'static str {
+    if shard.served { NOT_COUNTED } else { "moving" }
+}
+
 /// Groups a number's digits, as in `12,345`.
 pub fn grouped(number: impl fmt::Display) -> String {
     let mut digits = number.to_string();
@@ -95,4 +128,42 @@ pub fn latency(micros: u64) -> String {
         _ => (micros as f64 / 1e6, "s"),
     };
     format!("{value:.*} {unit}", usize::from(value < 10.0))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::status::ShardLoad;
+
+    #[test]
+    fn a_size_is_zero_only_if_every_shard_has_been_counted() {
+        let halves = json!([
+            {"first_slot": 0, "last_slot": 8191, "served": true},
+            {"first_slot": 8192, "last_slot": 16383, "served": true},
+        ]);
+        for (shards, counts, expected) in [
+            (json!([]), &[][..], None),
+            (json!([]), &[0], Some((0, false))),
+            (halves.clone(), &[0], None),
+            (halves.clone(), &[7], Some((7, true))),
+            (halves, &[7, 0], Some((7, false))),
+        ] {
+            let frontend = json!({
+                "name": "f", "address": "", "incarnation": "", "active": true, "ready": true, "shards": shards,
+            });
+            let load = |&keys: &u64| ShardLoad { first_slot: 0, keys, bytes: 0, operations_per_second: 0 };
+            let status = ClusterStatus {
+                frontends: vec![serde_json::from_value(frontend).unwrap()],
+                loads: counts.iter().map(load).collect(),
+                ..ClusterStatus::default()
+            };
+            assert_eq!(
+                DataSize::of(&status).map(|size| (size.keys, size.is_partial)),
+                expected,
+                "{counts:?}"
+            );
+        }
+    }
 }

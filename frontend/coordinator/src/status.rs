@@ -43,7 +43,7 @@ pub struct ClusterStatus {
     /// The active frontends, then the standbys that are in touch with them. The gateway fills it in.
     #[serde(default)]
     pub frontends: Vec<FrontendStatus>,
-    /// The size and the rate of operations of each shard that is served.
+    /// The size and the rate of operations of each shard that is served, once its keys have been counted.
     #[serde(default)]
     pub loads: Vec<ShardLoad>,
     #[serde(default)]

@@ -1,18 +1,15 @@
 //! Two parts of the status page: the tile with the size of the data, and the box for entering commands.
 
+use tercet_coordinator::overview::{DataSize, NOT_COUNTED};
 use tercet_coordinator::status::ClusterStatus;
 
 use super::{Html, grouped, html};
 use crate::App;
 
 pub(super) fn size_tile(out: &mut Html, status: &ClusterStatus) {
-    let bytes: u64 = status.loads.iter().map(|load| load.bytes).sum();
-    let keys: u64 = status.loads.iter().map(|load| load.keys).sum();
-    let (value, note) = if status.loads.is_empty() {
-        ("–".to_owned(), "not counted yet".to_owned())
-    } else {
-        let scope = if status.is_sharded() { " in the shards that are served" } else { "" };
-        (size(bytes), format!("keys{scope}: {}", grouped(keys)))
+    let (value, note) = match DataSize::of(status) {
+        Some(data) => (size(data.bytes), format!("keys{}: {}", data.scope(), grouped(data.keys))),
+        None => ("–".to_owned(), NOT_COUNTED.to_owned()),
     };
     html!(out, "<div class='card'><h2>Data size</h2><b>{}</b><small>{}</small></div>", value, note);
 }

@@ -4,7 +4,7 @@ use axum::response::Response;
 use http::{HeaderMap, header};
 use serde_json::Value;
 
-use super::{Html, html};
+use super::{Html, html, prose};
 use crate::caller::Caller;
 use crate::openapi::DOCUMENT;
 use crate::problem::Kind;
@@ -55,7 +55,7 @@ fn section(out: &mut Html, tag: &Value) {
     // The routes of a single key are what most readers come for.
     paths.sort_by_key(|(path, _)| !path.ends_with("{key}"));
     for (path, item) in paths {
-        for method in ["get", "head", "put", "post", "delete"] {
+        for method in ["get", "head", "put", "patch", "post", "delete"] {
             if item[method]["tags"][0] == name {
                 operation(out, method, path, &item[method]);
             }
@@ -162,13 +162,6 @@ fn type_of(out: &mut Html, schema: &Value) {
         html!(out, "<code>{}</code>", schema);
     } else if schema.is_object() {
         html!(out, "{}", schema["type"].as_str().or(schema["type"][0].as_str()).unwrap_or("any JSON"));
-    }
-}
-
-/// Writes `text` as HTML, and marks the parts between backticks as code.
-fn prose(out: &mut Html, text: &str) {
-    for (index, part) in text.split('`').enumerate() {
-        if index % 2 == 0 { html!(out, "{}", part) } else { html!(out, "<code>{}</code>", part) }
     }
 }
 

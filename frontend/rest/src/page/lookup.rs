@@ -5,7 +5,7 @@ use http::Uri;
 use tercet_common::{Key, Row, UnixMillis};
 use tercet_coordinator::inspect::{Held, copies};
 
-use super::{Escaped, Html, duration, grouped, html, preview};
+use super::{Escaped, Html, duration, grouped, html, paragraph, preview};
 use crate::caller::Caller;
 use crate::problem::Problem;
 use crate::{collection, path};
@@ -37,7 +37,7 @@ pub(super) async fn render(out: &mut Html, caller: &Caller, wanted: &Result<Opti
 async fn render_copies(out: &mut Html, caller: &Caller, wanted: &Result<Option<Key>, Problem>) {
     let key = wanted.as_ref().ok().and_then(Option::as_ref);
     if let Err(problem) = wanted {
-        html!(out, "<p>{}</p>", problem.detail);
+        paragraph(out, &problem.detail);
     }
     if key.is_some() && caller.app.coordinator.shards().is_some() && caller.guard().is_none() {
         html!(out, "<p>Keys cannot be looked up until the first shard is served again.</p>");
@@ -69,7 +69,7 @@ async fn render_copies(out: &mut Html, caller: &Caller, wanted: &Result<Option<K
             if let Held::Row(row) = held {
                 match caller.permit_value(key, row.content.data_type()) {
                     Ok(()) => version(out, row),
-                    Err(problem) => html!(out, "<p>{}</p>", problem.detail),
+                    Err(problem) => paragraph(out, &problem.detail),
                 }
             }
             html!(out, "</article>");

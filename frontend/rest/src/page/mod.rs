@@ -3,6 +3,7 @@
 
 mod data;
 pub(super) mod docs;
+mod frontends;
 mod latency;
 mod lookup;
 pub(super) mod rates;
@@ -86,6 +87,24 @@ impl Display for Escaped<'_> {
             _ => f.write_char(c),
         })
     }
+}
+
+/// Writes `text` as HTML, and marks the parts between backticks as code. A backtick without a partner stays.
+fn prose(out: &mut Html, mut text: &str) {
+    while let Some((before, rest)) = text.split_once('`')
+        && let Some((code, after)) = rest.split_once('`')
+    {
+        html!(out, "{}<code>{}</code>", before, code);
+        text = after;
+    }
+    html!(out, "{}", text);
+}
+
+/// Writes `text` as a paragraph of [`prose`].
+fn paragraph(out: &mut Html, text: &str) {
+    html!(out, "<p>");
+    prose(out, text);
+    html!(out, "</p>");
 }
 
 /// Returns the beginning of some bytes, with `\xNN` for those that are not text.

@@ -49,7 +49,14 @@ impl Rates {
         let samples = self.samples.lock().clone();
         for (series, title) in TITLES.into_iter().enumerate() {
             let rates: Vec<u64> = samples.iter().map(|sample| sample[series]).collect();
-            let (latest, peak) = (rates.first().unwrap_or(&0), rates.iter().max().unwrap_or(&0));
+            let Some((latest, peak)) = rates.first().zip(rates.iter().max()) else {
+                html!(
+                    out,
+                    "<div class='card'><h2>{}</h2><b>–</b><small>not measured yet</small></div>",
+                    title
+                );
+                continue;
+            };
             html!(out, "<div class='card'><h2>{}</h2><b>{}/s</b>", title, grouped(latest));
             sparkline(out, &rates);
             html!(out, "<small>1 min peak {}/s</small></div>", grouped(peak));

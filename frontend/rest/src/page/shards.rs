@@ -1,5 +1,6 @@
 //! The table of shards on the status page.
 
+use tercet_coordinator::overview::without_load;
 use tercet_coordinator::status::ClusterStatus;
 
 use super::{Html, grouped, html};
@@ -26,7 +27,7 @@ pub(super) fn render(out: &mut Html, status: &ClusterStatus) {
                     grouped(load.keys),
                     grouped(load.operations_per_second)
                 ),
-                None => html!(out, "<td colspan='2'>moving"),
+                None => html!(out, "<td colspan='2'>{}", without_load(&shard)),
             }
         }
         html!(out, "</table></div>");

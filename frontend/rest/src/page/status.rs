@@ -10,7 +10,9 @@ use tercet_coordinator::overview::{FailureCost, latency, worker_state};
 use tercet_coordinator::status::{Breaker, ClusterStatus, Health, WorkerStatus};
 use tercet_session::slowlog::Slowlog;
 
-use super::{Html, data, duration, grouped, html, lookup, preview, ring, shards};
+use super::{
+    Html, data, duration, frontends, grouped, html, lookup, paragraph, preview, prose, ring, shards,
+};
 use crate::caller::Caller;
 use crate::problem::Problem;
 
@@ -50,6 +52,7 @@ pub(crate) async fn serve(caller: &Caller, target: &Uri) -> Result<Response, Pro
     html!(out, "</section>");
     workers(&mut out, &status);
     html!(out, "</div>");
+    frontends::render(&mut out, &status);
     shards::render(&mut out, &status);
     lookup::render(&mut out, caller, &wanted).await;
     data::command_box(&mut out, app);
@@ -86,17 +89,21 @@ fn summary(out: &mut Html, status: &ClusterStatus) -> &'static str {
     html!(out, "<ul class='conditions'>");
     for Condition { name, severity, part, cause, remedy } in status.conditions() {
         html!(out, "<li><span class='badge {}'>{}</span> ", tone_of(*severity), name);
-        html!(out, "<b>{}</b> {}<br><small>{}</small>", part, cause, remedy);
+        html!(out, "<b>{}</b> ", part);
+        prose(out, cause);
+        html!(out, "<br><small>");
+        prose(out, remedy);
+        html!(out, "</small>");
     }
     html!(out, "</ul>");
     for pressure in status.pressure.iter().filter(|pressure| pressure.limited_by.is_some()) {
         html!(out, "<p>Clients queue for {}.</p>", pressure);
     }
     for index in &status.indexes {
-        html!(out, "<p>The search {}.</p>", index);
+        paragraph(out, &format!("The search {index}."));
     }
     if let Some(archive) = &status.archive {
-        html!(out, "<p>Archive: {}.</p>", archive);
+        paragraph(out, &format!("Archive: {archive}."));
     }
     if let Some(change) = &status.ring.change {
         html!(
@@ -108,7 +115,7 @@ fn summary(out: &mut Html, status: &ClusterStatus) -> &'static str {
         );
     }
     if let Some(reason) = &status.ring.waiting {
-        html!(out, "<p>The ring cannot change yet ({}).</p>", reason);
+        paragraph(out, &format!("The ring cannot change yet ({reason})."));
     }
     html!(out, "</div></section>");
     headline
@@ -135,6 +142,12 @@ fn safety(out: &mut Html, status: &ClusterStatus) {
         format!("copies per key: {}", status.replicas),
     );
 
+    if status.epoch == 0 {
+        for title in ["Copies missing", "One more failure costs"] {
+            tile(title, true, "–".to_owned(), "the ring is not known yet".to_owned());
+        }
+        return;
+    }
     let missing = status.partitions.under_replicated;
     let repairs = format!("keys waiting for repair: {}", grouped(status.healing.missed_keys));
     let partitions = match missing {
@@ -192,7 +205,7 @@ fn workers(out: &mut Html, status: &ClusterStatus) {
             worker.zone,
         );
         let cells = [
-            Some(grouped(worker.partitions)),
+            (status.epoch > 0).then(|| grouped(worker.partitions)),
             worker.commit_micros.filter(|_| is_up(worker)).map(latency),
             worker.disk_free_bytes.map(|bytes| format!("{:.1} GB", bytes as f64 / 1e9)),
             worker.heartbeat_age_ms.map(|age| format!("{} ago", duration(age))),

@@ -104,11 +104,26 @@ function showKeys(search, first) {
     if (first > 0) footer.append(button("Previous keys", () => showKeys(search, first - KEYS_SHOWN)), " ");
     if (end < found.length) footer.append(button("Next keys", () => showKeys(search, end)));
     out.append(keys.length > 0 ? table(["Key", "Type", "Time to live"], body) : "", footer);
+    if (found.length === 0 && cursor === null && search.pattern.isName) out.append(wildcardHint(search.pattern.prefix));
     if (cursor !== null) {
       const note = element("small", "The search is not finished, so keys may be missing anywhere in this list. ");
       out.append(element("p", note, button("Search on", () => collect(search))));
     }
   });
+}
+
+/** Returns the pattern that matches only this name. @type {(name: Bytes) => string} */
+const patternOf = (name) => escaped(name).replace(/[*?[]/g, "\\$&");
+
+/** Offers wider searches after one for a whole name has found nothing. @param {Bytes} name */
+function wildcardHint(name) {
+  const offer = (/** @type {string} */ pattern) =>
+    button(pattern, () => {
+      field("#browser", "key").value = pattern;
+      startSearch();
+    });
+  const note = element("small", ...prose("Without a `*`, only a key's whole name matches. Search for "));
+  return element("p", note, offer(`${patternOf(name)}*`), element("small", " or "), offer(`*${patternOf(name)}*`));
 }
 
 function startSearch() {
@@ -127,7 +142,7 @@ if (document.getElementById("browser")) {
   const linked = /[?&]key=([^&]+)/.exec(location.search)?.[1];
   if (linked) {
     const name = unescaped(linked.replaceAll("\\", "%5c").replaceAll("+", " ").replaceAll("%", "\\x"));
-    field("#browser", "key").value = escaped(name).replace(/[*?[]/g, "\\$&");
+    field("#browser", "key").value = patternOf(name);
     startSearch();
   }
 }

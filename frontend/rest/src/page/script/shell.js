@@ -26,8 +26,11 @@ function table(columns, body) {
 /** @type {(cells: (Node | string)[]) => HTMLElement} */
 const row = (cells) => element("tr", ...cells.map((cell) => element("td", cell)));
 
+/** Shows the parts between backticks as code. @type {(text: string) => (Node | string)[]} */
+const prose = (text) => text.split(/`([^`]*)`/).map((part, at) => (at % 2 ? element("code", part) : part));
+
 /** @type {(error: unknown) => HTMLElement} */
-const failure = (error) => element("p.error", error instanceof Error ? error.message : String(error));
+const failure = (error) => element("p.error", ...prose(error instanceof Error ? error.message : String(error)));
 
 /** @type {(count: number) => string} */
 const grouped = (count) => count.toLocaleString("en");
