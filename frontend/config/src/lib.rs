@@ -2,6 +2,7 @@
 
 mod location;
 pub mod parse;
+mod protections;
 mod shared;
 
 use std::net::SocketAddr;

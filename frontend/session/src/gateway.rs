@@ -66,6 +66,7 @@ pub struct Gateway {
     pub failover: Failover,
     /// The symptoms of all frontends that this one hears of. The frontend's life cycle sets them.
     pub symptoms: Mutex<Vec<Symptom>>,
+    pub(crate) protections: Mutex<crate::protections::Comparison>,
     pub reshardings: Orders,
     pub senders: Senders,
     pub scripting: Scripting,
@@ -138,6 +139,7 @@ impl Gateway {
             pause: Pause::default(),
             failover: Failover::default(),
             symptoms: Mutex::default(),
+            protections: Mutex::default(),
             reshardings: Orders::default(),
             senders: Senders::default(),
             started_at: Instant::now(),

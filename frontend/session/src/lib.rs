@@ -32,6 +32,7 @@ pub mod multi;
 pub mod neighbours;
 pub mod pause;
 pub mod pipeline;
+pub mod protections;
 pub mod rdb_writer;
 mod replication;
 pub mod replies;

@@ -26,7 +26,7 @@ use tercet_runner::{Failure, reaper};
 use tercet_session::command::server::{announce_switch, changed_parameters, restore_parameter};
 use tercet_session::command::table::TABLE;
 use tercet_session::gateway::Gateway;
-use tercet_session::neighbours;
+use tercet_session::{neighbours, protections};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
@@ -257,6 +257,7 @@ impl Instance {
         // Lettuce takes a replica at offset 0 for one that has no data yet.
         gateway.hub().replication_offset().raise_to(1);
         handover_state.iter().for_each(|handover_state| self.gateways.inherit(handover_state));
+        self.gateways.spawn(protections::compare(gateway.clone()));
         self.gateways.spawn(keep_running("evicting keys", gateway.coordinator.clone(), eviction::run));
         self.gateways.spawn(keep_running(
             "deleting expired fields",

@@ -30,6 +30,9 @@ pub(super) fn of(name: Name) -> (Severity, &'static str) {
         Name::FrontendDown => (Warning, "start it, or take it out of the workers' setting `frontends`"),
         Name::SharedAddress => (Problem, "give each its own `resp-advertise`"),
         Name::SettingsDiffer => (Warning, "give all frontends the same value, and restart those that change"),
+        Name::ProtectionLost => {
+            (Warning, "if that is not intended, correct it at every frontend; the warning ends after a day")
+        }
         Name::MemberDown => (Problem, "read its log, and run `tercet doctor worker` with its settings"),
         Name::WorkerGone => (Warning, "start it; if it is gone for good, say so with `tercet drain`"),
         Name::WorkerUnreachable => {

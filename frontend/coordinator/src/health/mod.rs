@@ -2,6 +2,8 @@
 //! doctor, the page, `/readyz`, the log and the metric `tercet_condition` show that list, and judge nothing themselves.
 
 mod advice;
+mod local;
+pub mod protections;
 #[cfg(test)]
 mod tests;
 
@@ -98,6 +100,7 @@ impl ClusterStatus {
             self.workers.iter().for_each(|worker| all.of_worker(worker));
             self.conditions = Some(conditions(all.0));
             self.ready = !self.conditions().iter().any(Condition::ends_readiness);
+            local::advise(&mut self);
         }
         self
     }

@@ -50,6 +50,23 @@ async fn the_status_page_warns_of_a_missing_standby() {
     assert!(page.text().contains("no standby is ready"));
 }
 
+#[tokio::test]
+async fn the_status_page_marks_code_and_shows_no_zero_for_an_unknown_figure() {
+    let gateway = start().await;
+    {
+        let mut status = gateway.engine.status.lock();
+        status.cluster_id = "local-a1B2c3D4e5F6".to_owned();
+        status.workers = vec![WorkerStatus { partitions: 1, ..worker("w2", None, Health::Dead, None) }];
+        (status.epoch, status.loads) = (0, Vec::new());
+    }
+    let page = gateway.send(Request::get("/").header("accept", "text/html"), "").await;
+    let (_, main) = page.text().split_once("</main>").unwrap().0.split_once("<main>").unwrap();
+    for part in ["<code>tercet node start w2</code>", "size</h2><b>–</b>", "missing</h2><b>–</b>"] {
+        assert!(main.contains(part), "{part} is not in {main}");
+    }
+    assert!(!main.contains('`'), "{main}");
+}
+
 #[test]
 fn a_drained_worker_is_never_called_alive() {
     for (role, was_drained) in [(Role::Leaving, false), (Role::Spare, true)] {

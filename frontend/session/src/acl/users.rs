@@ -218,6 +218,13 @@ impl Users {
         self.change(move |users| users.entry(DEFAULT_USER.into()).or_default().apply_all(&rules)).await
     }
 
+    /// Whether the stored users restrict `default`, but a new `password` setting has given it all permissions.
+    pub(crate) fn is_default_overridden(&self) -> bool {
+        let stored = self.stored.read().clone().filter(|_| self.default.is_unrestricted());
+        let users = stored.and_then(|text| format::decode(&text, None));
+        users.is_some_and(|users| users.get(DEFAULT_USER).is_some_and(|default| !default.is_unrestricted()))
+    }
+
     pub fn get(&self, name: &[u8]) -> Option<Arc<Account>> {
         self.accounts.read().get(name).cloned()
     }

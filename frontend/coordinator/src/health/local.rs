@@ -1,0 +1,64 @@
+//! The remedies for the parts of a local cluster, which `tercet up` runs and `tercet node` controls.
+
+use tercet_common::symptom::Name;
+
+use super::Condition;
+use crate::status::ClusterStatus;
+
+/// Whether `tercet up` has chosen this cluster id: `local-` and twelve random letters and digits.
+fn is_local(cluster_id: &str) -> bool {
+    let random = cluster_id.strip_prefix("local-").unwrap_or_default();
+    random.len() == 12 && random.bytes().all(|byte| byte.is_ascii_alphanumeric())
+}
+
+/// Replaces the remedy of each condition about a dead part, if the cluster is a local one.
+pub(super) fn advise(status: &mut ClusterStatus) {
+    let ClusterStatus { cluster_id, workers, conditions, .. } = status;
+    for condition in conditions.iter_mut().flatten().filter(|_| is_local(cluster_id)) {
+        let worker = workers.iter().find(|worker| worker.id.as_str() == condition.part);
+        let is_database_down = worker.is_some_and(|worker| worker.database_commits == Some(false));
+        if let Some(remedy) = remedy(condition, is_database_down) {
+            condition.remedy = remedy;
+        }
+    }
+}
+
+fn remedy(condition: &Condition, is_database_down: bool) -> Option<String> {
+    let id = &condition.part;
+    let part = if is_database_down { format!("{id}-db") } else { id.clone() };
+    Some(match Name::parse(&condition.name)? {
+        Name::MemberDown => {
+            format!("if it is stopped, run `tercet node start {part}`; otherwise read `tercet logs {part}`")
+        }
+        Name::WorkerGone => {
+            format!("run `tercet node start {part}`; if it is gone for good, run `tercet node remove {id}`")
+        }
+        // Workers know a frontend only by its address.
+        Name::FrontendDown => {
+            "find it in `tercet node list`, and start it with `tercet node start`".to_owned()
+        }
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_common::symptom::Symptom;
+
+    use super::*;
+
+    #[test]
+    fn only_a_local_cluster_is_told_to_use_node_start() {
+        for name in [Name::MemberDown, Name::WorkerGone, Name::FrontendDown] {
+            for (cluster_id, is_told) in
+                [("local-a1B2c3D4e5F6", true), ("local-dev", false), ("tercet", false)]
+            {
+                let symptoms = vec![Symptom::new(name, "it is silent").of("w2")];
+                let status = ClusterStatus { cluster_id: cluster_id.into(), symptoms, ..Default::default() };
+                let status = status.judged();
+                let remedy = &status.conditions().iter().find(|it| it.is(name)).unwrap().remedy;
+                assert_eq!(remedy.contains("`tercet node start"), is_told, "{cluster_id}: {remedy}");
+            }
+        }
+    }
+}
