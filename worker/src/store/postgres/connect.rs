@@ -83,6 +83,9 @@ impl Target {
         let instance = format!("{APPLICATION} {:016x}", rand::random::<u64>());
         let (mut target, tls) = conninfo::parse(&config.postgres)
             .map_err(|reason| StoreError::Refused(format!("cannot connect to the database: {reason}")))?;
+        for warning in conninfo::overridden(&config.postgres, config.postgres_password.is_some()) {
+            tracing::warn!("{warning}");
+        }
         if let Some(password) = &config.postgres_password {
             target.password(password);
         }

@@ -70,6 +70,30 @@ pub(super) fn parse(connection: &str) -> Result<(Config, Option<Tls>), String> {
     Ok((config, tls))
 }
 
+/// Returns a sentence for each option of a connection string that the worker replaces by a value of its own.
+pub(super) fn overridden(connection: &str, has_password_setting: bool) -> Vec<String> {
+    let Ok(stated) = Options::extract(connection.trim_start()).1.parse::<Config>() else { return Vec::new() };
+    let options = [
+        (
+            "application_name",
+            stated.get_application_name().is_some(),
+            "the worker finds its sessions by their name",
+        ),
+        ("connect_timeout", stated.get_connect_timeout().is_some(), "set `connect-timeout` instead"),
+        ("tcp_user_timeout", stated.get_tcp_user_timeout().is_some(), "set `statement-timeout` instead"),
+        ("keepalives", !stated.get_keepalives(), "the worker needs them to notice a dead server"),
+        (
+            "password",
+            stated.get_password().is_some() && has_password_setting,
+            "`postgres-password` is set too",
+        ),
+    ];
+    let ignored = options.into_iter().filter(|(_, is_stated, _)| *is_stated);
+    ignored
+        .map(|(name, _, reason)| format!("`{name}` in the setting `postgres` is ignored: {reason}"))
+        .collect()
+}
+
 /// The libpq options of a connection string that the worker handles itself, instead of passing them to the driver.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Options(BTreeMap<String, String>);
@@ -255,6 +279,15 @@ mod tests {
         {
             assert!(parse(&format!("host=h {key}={value}")).unwrap_err().contains(key));
         }
+    }
+
+    #[test]
+    fn options_that_the_worker_replaces_are_named_without_their_values() {
+        assert_eq!(overridden("postgres://u:hunter2@h/d?sslmode=verify-full", false), [""; 0]);
+        let url =
+            "postgres://u:hunter2@h/d?application_name=a&connect_timeout=9&tcp_user_timeout=9&keepalives=0";
+        let sentences = overridden(url, true);
+        assert!(sentences.len() == 5 && !sentences.concat().contains("hunter2"), "{sentences:?}");
     }
 
     proptest::proptest! {
