@@ -22,7 +22,10 @@ pub(crate) fn read(
     flags: Flags<FrontendRole>,
     environment: &dyn Environment,
 ) -> Result<(Config, Process), Problems> {
-    check(Reader::new(flags, environment))
+    let mut reader = Reader::new(flags, environment);
+    tls::check_demands_for_clients(&mut reader);
+    tls::check_demands_for_cluster(&mut reader);
+    check(reader)
 }
 
 /// Builds the frontend's configuration from the settings that a reader has.
@@ -110,7 +113,8 @@ mod tests {
         let mut pairs = vec![("workers", "w1,w2,w3")];
         let texts =
             FrontendRole::SETTINGS.iter().filter(|s| !s.default.is_empty()).map(|s| (s.key, s.default));
-        pairs.extend(texts);
+        // A mode of TLS that is stated needs certificates.
+        pairs.extend(texts.filter(|(key, _)| !tls::MODES.contains(key)));
         let library = parse(&[("workers", "w1,w2,w3")]).unwrap();
         assert_eq!(format!("{:?}", parse(&pairs).unwrap()), format!("{library:?}"));
         assert_eq!(format!("{library:?}"), format!("{:?}", Config::new(library.workers.clone())));

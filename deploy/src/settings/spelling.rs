@@ -82,8 +82,14 @@ fn variable_keys() -> Vec<&'static str> {
     all.flat_map(|key| std::iter::once(key).chain(former_key(key))).collect()
 }
 
-/// Returns a warning for each variable that no command reads, and that is close to one which is read.
-/// The warnings quote no values, since those may be secrets.
+/// Whether Kubernetes, Compose or Tercet's own build and tests set the variable whose name ends in `rest`.
+fn is_for_other_programs(rest: &str) -> bool {
+    ["BIN", "COMMIT", "IMAGE", "SECRETS", "VERSION"].contains(&rest)
+        || rest.split('_').any(|word| ["PORT", "PORT2", "SERVICE", "TEST"].contains(&word))
+}
+
+/// Returns a warning for each variable that seems meant for Tercet, and that no command reads. The warnings quote no
+/// values, since those may be secrets.
 pub(crate) fn misspelt_variables(environment: &dyn Environment) -> Vec<String> {
     let known = variable_keys();
     let warning = |name: String| {
@@ -94,8 +100,12 @@ pub(crate) fn misspelt_variables(environment: &dyn Environment) -> Vec<String> {
         }
         // Kubernetes sets TERCET_PORT=tcp://… for a service that is called `tercet`.
         environment.set(&name).filter(|value| !value.starts_with("tcp://"))?;
-        let meant = variable(closest(rest, &known)?);
-        Some(format!("{} is not a setting, and is ignored: did you mean {meant}?", name.escape_debug()))
+        let advice = match closest(rest, &known) {
+            Some(meant) => format!("did you mean {}?", variable(meant)),
+            None if prefix != "TERCET" || is_for_other_programs(rest) => return None,
+            None => "`--help` names the variables of each command".to_owned(),
+        };
+        Some(format!("{} is not a setting, and is ignored: {advice}", name.escape_debug()))
     };
     environment.names().into_iter().filter_map(warning).collect()
 }
@@ -128,6 +138,14 @@ mod tests {
                 misspelt_variables(&BTreeMap::from([(typed, "hunter2")])),
                 [format!("{typed} is not a setting, and is ignored: did you mean {meant}?")]
             );
+        }
+    }
+
+    #[test]
+    fn a_variable_that_resembles_no_setting_is_named_too() {
+        for name in ["TERCET_EPHEMERAL", "TERCET_APPENDONLY", "TERCET_SSL"] {
+            let warnings = misspelt_variables(&BTreeMap::from([(name, "yes")]));
+            assert!(warnings[0].starts_with(&format!("{name} is not a setting")), "{warnings:?}");
         }
     }
 

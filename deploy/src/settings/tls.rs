@@ -1,10 +1,37 @@
 //! Reads the TLS settings and loads their files, so that a bad file is reported with all other problems.
 
-use tercet_settings::parse::path;
+use tercet_settings::parse::{path, yes_no};
 use tercet_settings::security::*;
 use tercet_tls::{Files, Identity, Mode, Tls};
 
 use super::Reader;
+
+/// The settings that say how strictly TLS is used: with clients, and within the cluster.
+pub(super) const MODES: [&str; 2] = [TLS_MODE.key, CLUSTER_TLS_MODE.key];
+
+/// Whether the user has stated that one of the [`MODES`] is `require`. Its default counts only with certificates.
+pub(super) fn is_demanded(r: &Reader<'_>, mode: &str) -> bool {
+    r.find(mode).is_some_and(|(_, text)| text == "require")
+}
+
+/// Notes a problem if the user asks a frontend for TLS with clients, but gives it no files for that.
+pub(super) fn check_demands_for_clients(r: &mut Reader<'_>) {
+    if is_demanded(r, TLS_MODE.key) && !r.is_set(TLS_CERT.key) {
+        r.problem("`tls-mode` asks for TLS, which needs `tls-cert`");
+    }
+    for (option, needed) in [("TERCET_TLS", TLS_CERT.key), ("TERCET_TLS_AUTH_CLIENTS", TLS_CLIENT_CA.key)] {
+        if r.environment.set(option).is_some_and(|text| yes_no(&text) == Ok(true)) && !r.is_set(needed) {
+            r.problem(format!("{option} is an option of `tercet up`: a frontend needs `{needed}` instead"));
+        }
+    }
+}
+
+/// Notes a problem if the user asks a part for TLS within the cluster, but gives it no files for that.
+pub(super) fn check_demands_for_cluster(r: &mut Reader<'_>) {
+    if is_demanded(r, CLUSTER_TLS_MODE.key) && !r.is_set(CLUSTER_TLS_CERT.key) {
+        r.problem("`cluster-tls-mode` asks for TLS, which needs `cluster-tls-cert`");
+    }
+}
 
 /// Loads the certificates for RESP and REST, if they are configured.
 pub(super) fn for_clients(r: &mut Reader<'_>) -> Option<Tls> {
@@ -73,6 +100,8 @@ pub(super) mod tests {
         for (settings, problem) in [
             (&[("tls-cert", cert)][..], "`tls-key` is missing"),
             (&[("tls-client-ca", ca)], "`tls-cert` is missing"),
+            (&[("tls-mode", "require")], "needs `tls-cert`"),
+            (&[("cluster-tls-mode", "require")], "needs `cluster-tls-cert`"),
             (&[("cluster-tls-cert", cert), ("cluster-tls-key", key)], "`cluster-tls-ca` is missing"),
             (&[("tls-cert", key), ("tls-key", key)], "a.key: no certificate"),
             (&[("tls-cert", cert), ("tls-key", cert)], "a.crt: no unencrypted private key"),
@@ -81,6 +110,11 @@ pub(super) mod tests {
         ] {
             let text = frontend::read(flags(settings), &BTreeMap::new()).unwrap_err().to_string();
             assert!(text.contains(problem), "{text}");
+        }
+        for option in ["TERCET_TLS", "TERCET_TLS_AUTH_CLIENTS"] {
+            let read =
+                |value| frontend::read(flags(&[("workers", "a,b,c")]), &BTreeMap::from([(option, value)]));
+            assert!(read("yes").unwrap_err().to_string().contains(option) && read("no").is_ok());
         }
     }
 }

@@ -19,7 +19,9 @@ pub(crate) fn read(
     flags: Flags<WorkerRole>,
     environment: &dyn Environment,
 ) -> Result<(Config, Process), Problems> {
-    check(Reader::new(flags, environment))
+    let mut reader = Reader::new(flags, environment);
+    tls::check_demands_for_cluster(&mut reader);
+    check(reader)
 }
 
 /// Builds the worker's configuration from the settings that a reader has.
@@ -95,6 +97,8 @@ mod tests {
         pairs.extend(
             WorkerRole::SETTINGS.iter().filter(|s| !s.default.is_empty()).map(|s| (s.key, s.default)),
         );
+        // A mode of TLS that is stated needs certificates.
+        pairs.retain(|(key, _)| !tls::MODES.contains(key));
         let library = Config::new(WorkerId::new("w1").unwrap(), "host=/x");
         assert_eq!(format!("{:?}", parse(&pairs).unwrap()), format!("{library:?}"));
         assert_eq!(format!("{:?}", parse(&LEAST).unwrap()), format!("{library:?}"));
