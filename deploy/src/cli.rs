@@ -1,8 +1,9 @@
 //! The command line.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 
 use clap::builder::Resettable;
+use clap::error::ErrorKind;
 use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand};
 use tercet_cli::address::ListenError;
 
@@ -13,7 +14,7 @@ use crate::node::NodeArgs;
 use crate::role::{FrontendArgs, WorkerArgs};
 use crate::status::StatusArgs;
 use crate::up::args::UpArgs;
-use crate::{doctor, failover, manual, scrub, shards, tips, top};
+use crate::{doctor, failover, logs, manual, options, scrub, shards, tips, top};
 
 #[derive(Debug, Parser)]
 #[command(
@@ -32,6 +33,7 @@ Examples:
   tercet node kill w2                    a worker dies; clients notice nothing
   tercet status                          which workers are alive, and what is wrong
   tercet node start w2
+  tercet logs w2
 
   tercet frontend --help                 a frontend on a machine of its own
   tercet worker --help                   a worker on a machine of its own"
@@ -71,7 +73,7 @@ Examples:
   maxmemory = \"10GiB\""
     )]
     Up(Box<UpArgs>),
-    /// List, stop, kill, start or add parts of the cluster that `tercet up` runs
+    /// List, stop, kill, start, add or remove parts of the cluster that `tercet up` runs
     #[command(after_long_help = "\
 Parts are w1, w2, … (workers), w1-db, w2-db, … (the workers' PostgreSQLs) and frontend, frontend2, …
 
@@ -82,8 +84,10 @@ Examples:
   tercet node stop frontend  shut the frontend down in order
   tercet node start w2       start it again with the same settings and data
   tercet node add            add a worker
+  tercet node remove w3      move w3's data to the others, and delete its database
   tercet node replace w2     give w2 an empty database, if its own is lost or damaged")]
     Node(NodeArgs),
+    Logs(logs::LogsArgs),
     /// Show the cluster's health, its keys and its workers
     #[command(after_long_help = "\
 Exits with 0 if every key can be read and written, with 1 if not, and with 2 if no frontend answers.
@@ -193,11 +197,19 @@ pub(crate) fn parse() -> Cli {
 
 fn parse_from(args: impl IntoIterator<Item: Into<OsString>>) -> Result<Cli, clap::Error> {
     let args: Vec<OsString> = args.into_iter().map(Into::into).collect();
-    let mut matches =
-        without_empty_variables(Cli::command()).try_get_matches_from(&args).map_err(|error| {
+    let parse = |overridden| {
+        without_variables(Cli::command(), overridden).try_get_matches_from(&args).map_err(|error| {
             let words = Vec::from_iter(args.iter().skip(1).map(|word| word.to_string_lossy().into_owned()));
             tips::add(error, &Cli::command(), &words)
-        })?;
+        })
+    };
+    let mut matches = parse(None)?;
+    if let Some(variable) = options::overridden_variable(&matches) {
+        matches = parse(Some(variable))?;
+    }
+    if let Some(explanation) = options::ignored(&matches) {
+        return Err(clap::Error::raw(ErrorKind::ArgumentConflict, format!("{explanation}\n")));
+    }
     Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut Cli::command()))
 }
 
@@ -213,11 +225,16 @@ fn exit_for(error: &clap::Error) -> ! {
     error.exit()
 }
 
-/// Treats empty variables as unset, because Compose and Helm pass unset variables as empty ones.
-fn without_empty_variables(command: clap::Command) -> clap::Command {
-    let is_empty = |arg: &Arg| arg.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
-    let without = |arg: Arg| if is_empty(&arg) { arg.env(Resettable::Reset) } else { arg };
-    command.mut_args(without).mut_subcommands(without_empty_variables)
+/// Treats the variable `overridden` as unset, and the empty ones too, because Compose and Helm pass unset variables as
+/// empty ones.
+fn without_variables(command: clap::Command, overridden: Option<&str>) -> clap::Command {
+    let is_unset = |name: &OsStr| {
+        overridden.is_some_and(|it| name == it)
+            || std::env::var_os(name).is_some_and(|value| value.is_empty())
+    };
+    let without =
+        |arg: Arg| if arg.get_env().is_some_and(is_unset) { arg.env(Resettable::Reset) } else { arg };
+    command.mut_args(without).mut_subcommands(|command| without_variables(command, overridden))
 }
 
 /// Returns the options for `tercet` without a subcommand, which runs `tercet up` with its defaults and environment
@@ -247,6 +264,8 @@ mod tests {
             ("tercet help node kill", "SIGKILL"),
             ("tercet start", "`tercet up` starts"),
             ("tercet kill w2", "`tercet node kill`"),
+            ("tercet node logs w2", "`tercet logs`"),
+            ("tercet remove w2", "`tercet node remove`"),
             ("tercet --workers 5", "`tercet up --workers`"),
             ("tercet up --port 6380", "did you mean --resp?"),
             ("tercet up --maxmemory=1gb", "set TERCET_MAXMEMORY"),
@@ -255,6 +274,34 @@ mod tests {
         ] {
             let text = parse_from(line.split(' ')).unwrap_err().to_string();
             assert!(text.contains(expected), "{line}: {text}");
+        }
+    }
+
+    #[test]
+    fn a_flag_that_would_be_ignored_is_refused() {
+        for (line, flag) in [
+            ("tercet doctor --data-dir d up", "--data-dir"),
+            ("tercet drain w3 --data-dir /nonexistent --rest 127.0.0.1:1", "--data-dir"),
+            ("tercet status --rest http://127.0.0.1:1 --cacert c", "--cacert"),
+            ("tercet healthcheck --cert c --key k", "--cert"),
+            ("tercet recover --data-dir d --postgres host=/x", "--data-dir"),
+            ("tercet recover --ssh-role r", "--ssh-role"),
+        ] {
+            let error = parse_from(line.split(' ')).unwrap_err();
+            assert!(
+                error.kind() == ErrorKind::ArgumentConflict && error.to_string().contains(flag),
+                "{error}"
+            );
+        }
+        for line in [
+            "tercet doctor --json up --data-dir d --rest 127.0.0.1:1",
+            "tercet status --rest 127.0.0.1:1 --cacert c",
+            "tercet recover --ssh kv1 --ssh-role r",
+            "tercet recover --data-dir d --postgres-bin b",
+            "tercet logs w1 w1-db -f -n 5 --data-dir d",
+            "tercet node remove w3 --data-dir d",
+        ] {
+            parse_from(line.split(' ')).unwrap_or_else(|error| panic!("{line}: {error}"));
         }
     }
 

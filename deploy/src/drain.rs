@@ -4,6 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::bail;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tercet_cli::datadir::DataDir;
 use tercet_coordinator::status::ClusterStatus;
 
@@ -52,7 +53,7 @@ pub(crate) fn run(args: &DrainArgs) -> anyhow::Result<ExitCode> {
 
 /// Asks a local cluster's supervisor to record the drained worker before its data is removed.
 /// Failures are ignored, because the supervisor also polls the ring.
-fn tell_supervisor(args: &DrainArgs) {
+pub(crate) fn tell_supervisor(args: &DrainArgs) {
     let at = &args.frontend;
     let local = at.rest.is_none().then(|| DataDir::locate(at.place.data_dir.as_deref()));
     if let Some(running) = local.and_then(Result::ok).and_then(|dir| dir.running()) {
@@ -68,9 +69,9 @@ fn unusable(error: &anyhow::Error) -> anyhow::Result<ExitCode> {
 
 /// Orders or cancels the drain, waits for it unless told not to, and returns the message for the user. The outer error
 /// means that the frontend did not answer, the inner one that it refused.
-async fn drain(args: &DrainArgs, frontend: &Frontend) -> anyhow::Result<anyhow::Result<String>> {
+pub(crate) async fn drain(args: &DrainArgs, frontend: &Frontend) -> anyhow::Result<anyhow::Result<String>> {
     let worker = &args.worker;
-    let path = format!("/admin/workers/{worker}/drain");
+    let path = format!("/admin/workers/{}/drain", utf8_percent_encode(worker, NON_ALPHANUMERIC));
     let answer = if args.cancel { frontend.delete(&path).await? } else { frontend.post(&path).await? };
     if let Err(refused) = answer {
         return Ok(Err(refused));

@@ -58,6 +58,10 @@ impl Frontend {
             !is_redis_url,
             "--rest takes the frontend's HTTP address, such as http://127.0.0.1:8080"
         );
+        anyhow::ensure!(
+            !at.rest.as_ref().is_some_and(|url| url.contains(['?', '#'])),
+            "--rest takes an address without `?` or `#`, such as http://127.0.0.1:8080"
+        );
         let running = local.as_ref().and_then(DataDir::running);
         let tls = at.tls.load(running.as_ref().and_then(|running| running.tls.clone()))?;
         let base = match (&at.rest, running) {

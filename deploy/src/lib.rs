@@ -3,7 +3,8 @@
 //! | Command | What it does |
 //! |---|---|
 //! | `tercet` or `tercet up` | a whole cluster on this machine: workers, their PostgreSQLs, a frontend |
-//! | `tercet node list\|stop\|kill\|start\|add\|replace` | acts on the parts of the cluster that `up` runs |
+//! | `tercet node list\|stop\|kill\|start\|add\|remove\|replace` | acts on the parts of the cluster that `up` runs |
+//! | `tercet logs` | the logs of those parts |
 //! | `tercet status` | workers, ring, epoch and health of any cluster |
 //! | `tercet failover` | makes a standby the active frontend |
 //! | `tercet scrub` | checks every copy, and repairs the damaged ones |
@@ -52,9 +53,11 @@ mod frontend;
 mod healthcheck;
 mod http;
 mod logging;
+mod logs;
 mod manual;
 mod memory;
 mod node;
+mod options;
 mod postgres_settings;
 mod progress;
 mod recover;
@@ -96,6 +99,7 @@ pub fn run() -> ExitCode {
     let result = match command {
         Command::Up(args) => up::run(*args),
         Command::Node(args) => node::run(args),
+        Command::Logs(args) => logs::run(&args).map(done),
         Command::Status(args) => status::run(args),
         Command::Failover(args) => failover::run(&args).map(done),
         Command::Shards(args) => shards::run(&args).map(done),

@@ -5,15 +5,13 @@ use std::process::ExitCode;
 
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
 use indicatif::{DecimalBytes, HumanCount};
-use tercet_cli::datadir::DataDir;
 use tercet_cli::units::age;
 use tercet_coordinator::health::Severity;
-use tercet_coordinator::overview::{FailureCost, latency, worker_state};
+use tercet_coordinator::overview::{DataSize, FailureCost, NOT_COUNTED, latency, without_load, worker_state};
 use tercet_coordinator::status::{ClusterStatus, Health};
 
 use crate::frontend::{Frontend, FrontendAt};
-use crate::up::control::{self, Answer, Request};
-use crate::up::part::{Kind, PartStatus};
+use crate::node::{self, Trouble};
 
 /// No line of the output is longer than this many columns, unless a single word is.
 const WIDTH: usize = 100;
@@ -43,27 +41,14 @@ pub(crate) fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// A line for each part of a local cluster that has exited by itself, with what can be done.
+/// Describes each part of a local cluster that does not run or was restarted. The commands that help are not wrapped,
+/// so that they can be copied.
 fn missing(at: &FrontendAt) -> String {
-    let local = at.rest.is_none().then(|| DataDir::locate(at.place.data_dir.as_deref()));
-    let running = local.and_then(Result::ok).and_then(|dir| dir.running());
-    let parts = match running.map(|running| control::ask(&running.control, &Request::List)) {
-        Some(Ok(Answer::Parts { parts })) => parts,
-        _ => return String::new(),
+    let describe = |Trouble { id, state, remedies }| {
+        let remedies: String = remedies.iter().map(|remedy| format!("\n  → {remedy}")).collect();
+        format!("\n{}{remedies}", wrapped(&format!("{id} {state}"), 2))
     };
-    let missing = parts.iter().filter(|part| part.retry_at.is_some() || part.restarts > 0);
-    let texts = missing.map(|part| format!("{} {}{}", part.id, part.describe(), remedy(part)));
-    texts.map(|text| format!("\n{}", wrapped(&text, 2))).collect()
-}
-
-fn remedy(part: &PartStatus) -> String {
-    match part.kind {
-        Kind::Database if part.retry_at.is_some() => format!(
-            "\nif its data is lost or damaged, `tercet node replace {}` gives it an empty database",
-            part.id.trim_end_matches("-db")
-        ),
-        Kind::Database | Kind::Worker | Kind::Frontend => String::new(),
-    }
+    node::troubles(at).into_iter().map(describe).collect()
 }
 
 fn ask(args: &StatusArgs) -> anyhow::Result<(ClusterStatus, String)> {
@@ -75,23 +60,25 @@ fn ask(args: &StatusArgs) -> anyhow::Result<(ClusterStatus, String)> {
 pub(crate) fn render(status: &ClusterStatus) -> String {
     let p = &status.partitions;
     let mut out = String::new();
+    // A frontend without a ring reports zeros for all that depends on it.
+    let of_ring = |text: String| if status.epoch > 0 { text } else { "not known yet".to_owned() };
     let head = [
         ("cluster", status.cluster_id.clone()),
         ("identity", status.identity.clone().unwrap_or_else(|| "none yet".to_owned())),
         ("health", summary(status).to_owned()),
         ("version", status.versions().to_string()),
         ("keys", keys(status)),
-        ("epoch", status.epoch.to_string()),
+        ("epoch", of_ring(status.epoch.to_string())),
         (
             "ring",
-            format!(
+            of_ring(format!(
                 "{} partitions × {} replicas; {} under-replicated, {} unavailable",
                 p.total, status.replicas, p.under_replicated, p.unavailable,
-            ),
+            )),
         ),
-        ("change", change(status)),
-        ("repair", repair(status)),
-        ("risk", FailureCost::of(status).to_string()),
+        ("change", of_ring(change(status))),
+        ("repair", of_ring(repair(status))),
+        ("risk", of_ring(FailureCost::of(status).to_string())),
         ("frontend", frontend(status)),
         ("standbys", standbys(status)),
     ];
@@ -155,7 +142,7 @@ fn workers(status: &ClusterStatus) -> Table {
         row.extend(has_zones.then(|| or_dash(Some(w.zone.clone()).filter(|zone| !zone.is_empty()))));
         row.extend([
             worker_state(w).to_owned(),
-            w.partitions.to_string(),
+            or_dash((status.epoch > 0).then(|| w.partitions.to_string())),
             or_dash(w.commit_micros.filter(|_| w.health == Health::Alive).map(latency)),
             or_dash(w.disk_free_bytes.map(|bytes| DecimalBytes(bytes).to_string())),
             or_dash(w.heartbeat_age_ms.map(|ms| format!("{} ago", age(ms)))),
@@ -169,13 +156,9 @@ fn workers(status: &ClusterStatus) -> Table {
 }
 
 fn keys(status: &ClusterStatus) -> String {
-    if status.loads.is_empty() {
-        return "not counted yet".to_owned();
-    }
-    let keys = HumanCount(status.loads.iter().map(|load| load.keys).sum());
-    let bytes = DecimalBytes(status.loads.iter().map(|load| load.bytes).sum());
-    let scope = if status.is_sharded() { " in the shards that are served" } else { "" };
-    format!("{keys} ({bytes}){scope}, as counted a few seconds ago")
+    let Some(size) = DataSize::of(status) else { return NOT_COUNTED.to_owned() };
+    let (keys, bytes) = (HumanCount(size.keys), DecimalBytes(size.bytes));
+    format!("{keys} ({bytes}){}, as counted a few seconds ago", size.scope())
 }
 
 fn summary(status: &ClusterStatus) -> &'static str {
@@ -202,7 +185,7 @@ fn shards(status: &ClusterStatus) -> impl Iterator<Item = (&'static str, String)
         Some(load) => {
             ("shard", format!("{line}: {} keys, {} operations/s", load.keys, load.operations_per_second))
         }
-        None => ("shard", format!("{line}: moving")),
+        None => ("shard", format!("{line}: {}", without_load(&shard))),
     })
 }
 
@@ -251,7 +234,15 @@ mod tests {
 
     #[test]
     fn a_cluster_that_is_not_ready_promises_nothing() {
-        assert!(!render(&ClusterStatus::default()).contains("every key"));
+        let text = render(&ClusterStatus::default());
+        assert!(!text.contains("every key"));
+        for label in ["keys", "epoch", "ring", "repair"] {
+            assert!(
+                text.lines().any(|line| line.starts_with(label) && line.ends_with(" yet")),
+                "{label}: {text}"
+            );
+        }
+        assert!(!text.contains("0 unavailable") && !text.contains("nothing to repair"), "{text}");
     }
 
     #[test]

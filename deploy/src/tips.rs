@@ -14,6 +14,9 @@ pub(crate) fn add(mut error: Error, tercet: &clap::Command, words: &[String]) ->
             for_command(&mistaken(ContextKind::InvalidSubcommand))
         }
         ErrorKind::UnknownArgument => for_option(&mistaken(ContextKind::InvalidArg), command, tercet),
+        ErrorKind::InvalidSubcommand if command.get_name() == "node" => {
+            for_node(&mistaken(ContextKind::InvalidSubcommand))
+        }
         _ => None,
     };
     if let Some(tip) = tip {
@@ -31,8 +34,18 @@ fn for_command(word: &str) -> Option<String> {
         "stop" | "down" => {
             "Ctrl-C or SIGTERM stops `tercet up`, and `tercet node stop` stops one part".to_owned()
         }
-        "add" | "kill" | "list" | "replace" => format!("did you mean `tercet node {word}`?"),
+        "add" | "kill" | "list" | "remove" | "replace" => format!("did you mean `tercet node {word}`?"),
         "version" => "did you mean `tercet --version`?".to_owned(),
+        _ => return None,
+    })
+}
+
+fn for_node(word: &str) -> Option<String> {
+    Some(match word {
+        "log" | "logs" => "did you mean `tercet logs`?".to_owned(),
+        "drain" | "status" => format!("did you mean `tercet {word}`?"),
+        "delete" | "rm" => "did you mean `tercet node remove`?".to_owned(),
+        "restart" => "run `tercet node stop`, and then `tercet node start`".to_owned(),
         _ => return None,
     })
 }

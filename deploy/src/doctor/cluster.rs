@@ -11,6 +11,7 @@ use tercet_coordinator::status::{ClusterStatus, WorkerStatus, shared_address};
 use super::{archive, postgres};
 use crate::findings::{Level, Report, machine};
 use crate::frontend::{Frontend, FrontendAt};
+use crate::node::{self, Trouble};
 use crate::settings::ProcessEnvironment;
 use crate::settings::spelling::misspelt_variables;
 use crate::up::preflight;
@@ -50,6 +51,9 @@ pub(super) async fn check(report: &mut Report, at: &FrontendAt) {
             let advice = "name it with --rest; if it does not start, try `tercet doctor up` or `tercet doctor frontend`";
             report.problem("frontend", error, advice);
         }
+    }
+    for Trouble { id, state, remedies } in node::troubles(at) {
+        report.warning(&id, state, &remedies.join("; "));
     }
     if let Some(dir) = local {
         for worker in preflight::workers(&dir) {

@@ -8,6 +8,7 @@ use tercet_config::Config;
 
 use super::frontend::{self, FrontendRole};
 use super::process::Process;
+use super::tls::{MODES, is_demanded};
 use super::worker::{self, WorkerRole};
 use super::{Environment, Origin, Problems, Reader, keys, variable};
 
@@ -91,13 +92,18 @@ pub(crate) struct LocalSettings {
     pub(crate) warnings: Vec<String>,
 }
 
+/// The things that the options of `tercet up` supply to its parts, and that other settings depend on.
+pub(crate) struct Supplied {
+    pub(crate) sentinel_port: bool,
+    pub(crate) certificates: bool,
+}
+
 /// Reads the file at `path`, and checks the parts' settings as the parts will. `read_options` is given a
-/// reader of the file alone, from which it takes the options of `tercet up`. It returns whether the
-/// frontends get a Sentinel port.
+/// reader of the file alone, from which it takes the options of `tercet up`.
 pub(crate) fn read(
     path: Option<&Path>,
     environment: &dyn Environment,
-    read_options: impl FnOnce(&mut Reader<'_>) -> bool,
+    read_options: impl FnOnce(&mut Reader<'_>) -> Supplied,
 ) -> Result<LocalSettings, Problems> {
     let no_variables = PartSettings::default();
     let mut own = Reader::without_flags(&no_variables, BTreeMap::new());
@@ -105,7 +111,7 @@ pub(crate) fn read(
     if let Some(path) = path {
         own.load(path, &[&role_keys[..], &OWN].concat());
     }
-    let has_sentinel_port = read_options(&mut own);
+    let supplied = read_options(&mut own);
 
     let mut warnings = super::spelling::misspelt_variables(environment);
     for key in CHOSEN {
@@ -141,9 +147,12 @@ pub(crate) fn read(
         flags: flags.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),
         ..Reader::without_flags(&inherited, file.clone())
     };
+    for mode in MODES.into_iter().filter(|mode| !supplied.certificates && is_demanded(&part(&[]), mode)) {
+        own.problem(format!("`{mode}` asks for TLS, which is off: start with --tls"));
+    }
     let any = "127.0.0.1:0";
     let mut flags = vec![("workers", "a,b,c"), ("resp", any), ("rest", any), ("listen", any)];
-    flags.extend(has_sentinel_port.then_some(("sentinel", any)));
+    flags.extend(supplied.sentinel_port.then_some(("sentinel", any)));
     let frontend = frontend::check(part(&flags));
     let worker = worker::check(part(&[("id", "a"), ("postgres", "host=/")]));
     for problem in

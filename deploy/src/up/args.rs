@@ -11,7 +11,7 @@ use tercet_cli::args::{PasswordArgs, PlaceArgs};
 
 use super::ports::Listeners;
 use super::tls::TlsArgs;
-use crate::settings::local::{self, LocalSettings};
+use crate::settings::local::{self, LocalSettings, Supplied};
 use crate::settings::{Environment, Problems, shard_count, yes_no};
 
 #[derive(clap::Args, Debug, Clone)]
@@ -113,7 +113,10 @@ impl UpArgs {
                 self.postgres_bin = file.get("postgres-bin", path);
             }
             self.tls.complete(file, is_open);
-            self.sentinel.is_some()
+            if self.password.password.as_deref() == Some("") {
+                file.problem("--password is empty: leave it out to run without a password");
+            }
+            Supplied { sentinel_port: self.sentinel.is_some(), certificates: self.tls.is_on() }
         })
     }
 }
@@ -232,6 +235,15 @@ mod tests {
             assert!(text.contains(part), "{part} is not in: {text}");
         }
         assert!(!text.contains("--maxmemory"), "`tercet up` has no such flag: {text}");
+    }
+
+    #[test]
+    fn a_protection_that_would_not_take_effect_is_refused() {
+        assert!(read(&["--password="], &[], "").unwrap_err().contains("--password is empty"));
+        for file in ["tls-mode = 'require'", "cluster-tls-mode = 'require'"] {
+            assert!(read(&[], &[], file).unwrap_err().contains("--tls"), "{file}");
+            read(&["--tls"], &[], file).unwrap();
+        }
     }
 
     #[test]

@@ -82,7 +82,7 @@ pub(super) struct Cluster {
     dir: DataDir,
     psql: String,
     factory: RefCell<PartFactory>,
-    /// The lock that lets only one worker be added at a time.
+    /// The lock that lets only one worker be added, replaced or removed at a time.
     adding: tokio::sync::Mutex<()>,
 }
 
@@ -218,6 +218,33 @@ impl Cluster {
             "{id} has an empty database and gets its share of the ring: see `tercet status`{}",
             aside.unwrap_or_default()
         ))
+    }
+
+    /// Stops a drained worker and its database, forgets both parts, and deletes the database. The manifest keeps the
+    /// worker's name, so that no later worker gets it.
+    async fn remove(&self, id: &str, progress: &Progress) -> anyhow::Result<String> {
+        let _one_at_a_time = self.adding.lock().await;
+        // Someone may have cancelled the drain.
+        let holds_data = |status: ClusterStatus| {
+            status.workers.iter().any(|worker| worker.id.as_str() == id && worker.partitions > 0)
+        };
+        let is_in_use = self.look(progress).await.is_some_and(holds_data);
+        if is_in_use || !self.factory.borrow().plan.manifest.drained.iter().any(|drained| drained == id) {
+            bail!("{id:?} is not drained, so its data stays");
+        }
+        for part in self.node(id).iter().flatten().rev() {
+            part.act(Action::Stop).await.map_err(anyhow::Error::msg)?;
+        }
+        for parts in [&self.workers, &self.databases] {
+            parts.borrow_mut().retain(|part| node_of(part.id()) != id);
+        }
+        let database = self.dir.databases().join(id);
+        if database.exists() {
+            let shown = database.display().to_string();
+            let deleted = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(database)).await?;
+            deleted.with_context(|| format!("{id} is stopped, but {shown} cannot be deleted"))?;
+        }
+        Ok(format!("{id} is removed and its database deleted; the other workers hold its keys"))
     }
 
     /// The psql command line for the first worker's database.
@@ -430,6 +457,12 @@ impl Supervised for ControlHandler {
             let replaced = self.cluster.replace(id, &self.progress).await;
             self.progress.finish();
             replaced.map_err(|error| format!("{error:#}"))
+        })
+    }
+
+    fn remove<'a>(&'a self, id: &'a str) -> LocalBoxFuture<'a, Result<String, String>> {
+        Box::pin(async {
+            self.cluster.remove(id, &self.progress).await.map_err(|error| format!("{error:#}"))
         })
     }
 

@@ -40,6 +40,10 @@ pub(crate) enum Request {
     Replace {
         id: String,
     },
+    /// Stop a drained worker and its database, and delete its data.
+    Remove {
+        id: String,
+    },
     /// Poll the ring now, because a worker was drained or its drain was cancelled.
     Look {
         /// The worker whose drain has finished. If it has stopped already, the status does not show it.
@@ -63,6 +67,7 @@ pub(super) trait Supervised: 'static {
     fn parts(&self) -> Vec<Handle>;
     fn add_worker(&self) -> LocalBoxFuture<'_, Result<String, String>>;
     fn replace<'a>(&'a self, worker: &'a str) -> LocalBoxFuture<'a, Result<String, String>>;
+    fn remove<'a>(&'a self, worker: &'a str) -> LocalBoxFuture<'a, Result<String, String>>;
     fn look(&self, drained: Option<String>) -> LocalBoxFuture<'_, ()>;
     /// Prints `text`, the result of a request, on the terminal of `tercet up`.
     fn print_result(&self, text: &str);
@@ -139,6 +144,7 @@ async fn respond(request: Request, cluster: &impl Supervised) -> Answer {
         Request::List => Answer::Parts { parts: parts.iter().map(Handle::status).collect() },
         Request::Add => done(cluster.add_worker().await),
         Request::Replace { id } => done(cluster.replace(&id).await),
+        Request::Remove { id } => done(cluster.remove(&id).await),
         Request::Look { drained } => {
             cluster.look(drained).await;
             Answer::Done { message: "looked at the ring".to_owned() }
@@ -192,6 +198,10 @@ mod tests {
 
         fn replace<'a>(&'a self, _: &'a str) -> LocalBoxFuture<'a, Result<String, String>> {
             Box::pin(async { Err("nothing to replace".to_owned()) })
+        }
+
+        fn remove<'a>(&'a self, _: &'a str) -> LocalBoxFuture<'a, Result<String, String>> {
+            Box::pin(async { Err("nothing to remove".to_owned()) })
         }
 
         fn look(&self, _: Option<String>) -> LocalBoxFuture<'_, ()> {

@@ -25,8 +25,9 @@ pub(crate) mod part;
 mod ports;
 mod postgres;
 pub(crate) mod preflight;
+mod protections;
 mod tls;
-mod welcome;
+pub(crate) mod welcome;
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -147,6 +148,7 @@ async fn up(mut args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
     let manifest = dir.manifest()?;
     let workers = dir.agree_on_workers(manifest.as_ref(), args.workers)?;
     dir.ensure_cluster_secret()?;
+    let protections = protections::after_start(&dir, &args, &settings.frontend, password.is_some());
     dir.set_password(password.as_deref())?;
     let tls = args.tls.prepare(&dir.tls(), frontends[0])?;
     let run_dir = RunDir::choose(&dir, &account, &workers)?;
@@ -159,7 +161,11 @@ async fn up(mut args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
     for id in &manifest.drained {
         let data = dir.databases().join(id);
         if data.exists() {
-            progress.say(&format!("{id} was drained and is not started: {} can be removed", data.display()));
+            let remove = Call::new(&dir).command(&format!("node remove {id}"));
+            progress.say(&format!(
+                "{id} was drained and is not started: {} can be removed, as by `{remove}`",
+                data.display()
+            ));
         }
     }
 
@@ -202,8 +208,9 @@ async fn up(mut args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
         tls: tls.as_ref().map(|tls| tls.client.files().clone()),
         warnings: settings.warnings.clone(),
     })?;
+    protections::save(&dir, &protections)?;
 
-    let call = Call::new(&args, &dir);
+    let call = Call::new(&dir);
     let (mut is_sharded, mut login) = (false, Login::None);
     let start = async {
         cluster.start(&mut told, &call, progress).await?;
@@ -226,7 +233,11 @@ async fn up(mut args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
         let tls = tls.as_ref().map(LocalTls::client_options);
         let access = Access { resp, rest, login, protected_mode: settings.frontend.protected_mode };
         progress.say(&welcome::welcome(&access, &call, &psql, tls.as_deref(), is_sharded));
-        for warning in settings.warnings.iter().chain(&access.refusals()) {
+        if is_sharded {
+            progress.say(&welcome::shards_note(&call, args.shards.is_none()));
+        }
+        let losses = protections::warnings(&protections, access.login == Login::Stored);
+        for warning in settings.warnings.iter().chain(&access.refusals()).chain(&losses) {
             progress.say(&format!("WARNING: {warning}"));
         }
         progress.say(match args.ephemeral {
@@ -386,7 +397,7 @@ impl Call {
         };
         let mut text = failure.describe();
         let Failure { id, kind, goes_on, .. } = failure;
-        let node = |action: &str, id: &str| format!("{} node {action} {id}{}", self.program, self.options);
+        let node = |action: &str, id: &str| self.command(&format!("node {action} {id}"));
         if *goes_on {
             text.push_str("\n  it is tried again after growing pauses, and the others go on without it");
         } else {
@@ -396,19 +407,6 @@ impl Call {
             text.push_str(&format!("\n  if its data is lost or damaged: {}", node("replace", node_of(id))));
         }
         text
-    }
-
-    fn new(args: &UpArgs, dir: &DataDir) -> Self {
-        let invoked_as = std::env::args().next();
-        let exe = std::env::current_exe().unwrap_or_else(|_| PathBuf::from("tercet"));
-        let cwd = std::env::current_dir().ok();
-        let program = welcome::call(invoked_as.as_deref(), &exe, cwd.as_deref());
-        let is_default = !args.ephemeral && DataDir::default_root().is_ok_and(|root| root == dir.root());
-        let options = match is_default {
-            true => String::new(),
-            false => format!(" --data-dir {}", welcome::quote(&dir.root().display().to_string())),
-        };
-        Self { program, options }
     }
 }
 

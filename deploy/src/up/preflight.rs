@@ -12,6 +12,7 @@ use super::account::Account;
 use super::ports::{Listeners, Ports};
 use super::postgres::server::Server;
 use super::postgres::{find, upgrade};
+use super::protections;
 use crate::findings::{Report, machine};
 use crate::settings::ProcessEnvironment;
 use crate::settings::spelling::misspelt_variables;
@@ -19,7 +20,7 @@ use crate::up::args::UpArgs;
 
 /// Checks whether `tercet up` could start, without creating anything. Completes `args` from their file.
 pub(crate) fn check(report: &mut Report, args: &mut UpArgs) -> anyhow::Result<()> {
-    check_settings(report, args);
+    let checked = check_settings(report, args);
     match Ports::default().for_frontends(args.listeners(), args.frontends) {
         Ok(all) => all
             .into_iter()
@@ -50,6 +51,10 @@ pub(crate) fn check(report: &mut Report, args: &mut UpArgs) -> anyhow::Result<()
             report.problem("data", format!("{}: {error:#}", dir.root().display()), "use another --data-dir")
         }
     }
+    if let Some((frontend, has_password)) = checked {
+        let record = protections::after_start(&dir, args, &frontend, has_password);
+        protections::warnings(&record, false).iter().for_each(|loss| report.warning("protection", loss, ""));
+    }
     let disk = statvfs(existing)?;
     let free = u128::from(disk.blocks_available()) * u128::from(disk.fragment_size());
     machine::disk(report, "data", free.try_into().unwrap_or(u64::MAX));
@@ -70,7 +75,8 @@ pub(crate) fn check(report: &mut Report, args: &mut UpArgs) -> anyhow::Result<()
     Ok(())
 }
 
-fn check_settings(report: &mut Report, args: &mut UpArgs) {
+/// Reports on the settings. If they are valid, returns those of the frontends, and whether there is a password.
+fn check_settings(report: &mut Report, args: &mut UpArgs) -> Option<(tercet_config::Config, bool)> {
     let mut read = || {
         let settings = args.read_settings(&ProcessEnvironment)?;
         args.tls.check()?;
@@ -78,7 +84,10 @@ fn check_settings(report: &mut Report, args: &mut UpArgs) {
     };
     let (settings, password) = match read() {
         Ok(read) => read,
-        Err(error) => return report.settings(Some(error), &misspelt_variables(&ProcessEnvironment)),
+        Err(error) => {
+            report.settings(Some(error), &misspelt_variables(&ProcessEnvironment));
+            return None;
+        }
     };
     report.settings(None, &settings.warnings);
     if password.is_none() {
@@ -89,6 +98,7 @@ fn check_settings(report: &mut Report, args: &mut UpArgs) {
             report.warning("access", refusal, "ignore this if a password is stored in the cluster");
         }
     }
+    Some((settings.frontend, password.is_some()))
 }
 
 /// Returns a configuration for each worker of the running local cluster, with which its database can be reached. The

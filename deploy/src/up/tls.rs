@@ -55,6 +55,23 @@ impl TlsArgs {
         }
     }
 
+    pub(super) fn is_on(&self) -> bool {
+        self.tls || self.tls_auth_clients || self.tls_cert.is_some()
+    }
+
+    /// Returns the settings that these options give the frontends, each with the options that give it.
+    pub(super) fn protections(&self) -> Vec<(&'static str, String)> {
+        let tls = match self.identity().ok().flatten() {
+            Some(own) => {
+                let [cert, key] = [own.cert, own.key].map(|path| quote(&path.display().to_string()));
+                format!("--tls-cert {cert} --tls-key {key}")
+            }
+            None => "--tls".to_owned(),
+        };
+        let client_ca = self.tls_auth_clients.then(|| ("tls-client-ca", "--tls-auth-clients".to_owned()));
+        self.is_on().then_some(("tls-cert", tls)).into_iter().chain(client_ca).collect()
+    }
+
     /// Fails if the user's own certificate or its key cannot be used.
     pub(super) fn check(&self) -> anyhow::Result<()> {
         if let Some(identity) = self.identity()? {
@@ -70,7 +87,7 @@ impl TlsArgs {
 
     /// Issues fresh certificates in `dir`, valid for `listeners`. `None` if TLS is off.
     pub(super) fn prepare(&self, dir: &Path, listeners: Listeners) -> anyhow::Result<Option<LocalTls>> {
-        if !self.tls && !self.tls_auth_clients && self.tls_cert.is_none() {
+        if !self.is_on() {
             return Ok(None);
         }
         let authority = Authority::open(dir)?;

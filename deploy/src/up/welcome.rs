@@ -2,8 +2,10 @@
 
 use std::fmt::Write;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+use tercet_cli::datadir::DataDir;
 
 use super::access::{Access, Login};
 
@@ -11,11 +13,46 @@ const WIDTH: usize = 78;
 
 /// How the user invokes `tercet` for this cluster.
 #[derive(Debug)]
-pub(super) struct Call {
+pub(crate) struct Call {
     pub(super) program: String,
     /// The options that the user must append to a command to select this cluster. The text is empty or begins with a
     /// space.
     pub(super) options: String,
+}
+
+impl Call {
+    /// Describes how this program was invoked, and how commands select the cluster in `dir`.
+    pub(crate) fn new(dir: &DataDir) -> Self {
+        let invoked_as = std::env::args().next();
+        let exe = std::env::current_exe().unwrap_or_else(|_| PathBuf::from("tercet"));
+        let cwd = std::env::current_dir().ok();
+        let program = call(invoked_as.as_deref(), &exe, cwd.as_deref());
+        let options = match DataDir::default_root().is_ok_and(|root| root == dir.root()) {
+            true => String::new(),
+            false => format!(" --data-dir {}", quote(&dir.root().display().to_string())),
+        };
+        Self { program, options }
+    }
+
+    /// Returns the line that runs `tercet` with these words on this cluster.
+    pub(crate) fn command(&self, words: &str) -> String {
+        format!("{} {words}{}", self.program, self.options)
+    }
+}
+
+/// Explains what shards change for clients, and how to merge them. `are_kept` means that this start did not ask for
+/// them.
+pub(super) fn shards_note(call: &Call, are_kept: bool) -> String {
+    let origin = if are_kept {
+        "keeps the shards of an earlier run"
+    } else {
+        "has shards, and later starts keep them"
+    };
+    format!(
+        "NOTE: this cluster {origin}. So it needs cluster clients, has only database 0, and the keys of an MSET, a \
+         transaction or a search index must share a hash slot. To go back to one shard, with all data:\n  {}",
+        call.command("shards 1")
+    )
 }
 
 /// Prints the `ready` line that scripts wait for, or its JSON form. Its format is part of the contract in `lib.rs`.
@@ -100,6 +137,7 @@ pub(super) fn welcome(
             vec![
                 over_rest(format!("{tercet} status{options}")),
                 Some(format!("{tercet} node list{options}")),
+                Some(format!("{tercet} logs --follow{options}")),
                 Some(psql.to_owned()),
             ],
         ),

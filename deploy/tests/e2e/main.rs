@@ -32,6 +32,7 @@ mod lifecycle;
 mod listing;
 mod messaging;
 mod metrics;
+mod newcomer;
 mod operating;
 mod pages;
 mod recovery;
