@@ -21,6 +21,7 @@ mod encoding;
 pub mod eviction;
 pub mod key;
 pub mod listing;
+pub mod memory;
 pub mod message;
 pub mod metrics;
 pub mod mutants;

@@ -1,11 +1,56 @@
-//! Finds out how much memory this process may use: that of the machine, and the limits of its cgroups.
+//! Finds out how much memory this process may use, from that of the machine and the limits of its cgroups, and measures
+//! how much it does use.
 
 use std::path::Path;
+use std::time::{Duration, Instant};
+
+use tercet_common::memory::Headroom;
 
 /// Where systemd and container runtimes mount the unified hierarchy of cgroup v2.
 const CGROUP_V2: &str = "/sys/fs/cgroup";
 /// The directory at which systemd and container runtimes mount the memory controller of cgroup v1.
 const CGROUP_V1: &str = "/sys/fs/cgroup/memory";
+const STATUS: &str = "/proc/self/status";
+
+/// The resident size is measured again within the time in which this rate would use up the headroom. No process grows
+/// that fast, so a measurement is never wrong by more than a fraction of the headroom.
+const GROWTH_BYTES_PER_SECOND: f64 = 16e9;
+const INTERVAL_MIN: Duration = Duration::from_millis(5);
+const INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// The headroom above which freed memory is always left with the allocator, in bytes.
+const AMPLE_BYTES: usize = 2 << 30;
+/// How often freed memory is returned to the kernel while the headroom is small and does not shrink.
+const RELEASE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Starts a thread that keeps the resident size in `headroom` current. The allocator holds on to freed memory, which
+/// would count as used. So once little is left, the thread also returns that to the kernel. On systems other than
+/// Linux, the thread ends at once.
+pub(crate) fn watch(headroom: Headroom) -> std::io::Result<()> {
+    let ceiling = headroom.ceiling();
+    let tight = ceiling - (ceiling / 2).min(AMPLE_BYTES);
+    let watch = move || {
+        let (mut released_at, mut after_release) = (Instant::now(), 0);
+        while Path::new(STATUS).exists() {
+            // The file cannot be opened while clients have taken all descriptors.
+            let mut bytes = resident().unwrap_or(headroom.resident());
+            let is_due = bytes > after_release + ceiling / 32 || released_at.elapsed() >= RELEASE_INTERVAL;
+            if bytes > tight && is_due {
+                tercet_runtime::allocator::release();
+                bytes = resident().unwrap_or(bytes);
+                (released_at, after_release) = (Instant::now(), bytes);
+            }
+            headroom.set_resident(bytes);
+            let interval = Duration::from_secs_f64(headroom.left() as f64 / GROWTH_BYTES_PER_SECOND);
+            std::thread::sleep(interval.clamp(INTERVAL_MIN, INTERVAL_MAX));
+        }
+    };
+    std::thread::Builder::new().name("memory-watch".to_owned()).spawn(watch).map(drop)
+}
+
+fn resident() -> Option<usize> {
+    let kib = number_after("VmRSS:", &std::fs::read_to_string(STATUS).ok()?)?;
+    usize::try_from(kib.checked_mul(1024)?).ok()
+}
 
 /// The bytes of memory that this process may use. Returns `None` on systems other than Linux.
 pub(crate) fn limit() -> Option<u64> {

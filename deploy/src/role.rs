@@ -6,6 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use anyhow::Context;
+use tercet_common::memory::Headroom;
 use tercet_common::metrics;
 use tercet_worker::store::PostgresStore;
 use tokio::signal::unix::{SignalKind, signal};
@@ -13,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::logging;
 use crate::settings::process::Process;
-use crate::settings::sizing;
+use crate::settings::sizing::{self, Plan};
 use crate::settings::spelling::misspelt_variables;
 use crate::settings::{Environment, Flags, ProcessEnvironment, frontend::FrontendRole, worker::WorkerRole};
 
@@ -53,10 +54,15 @@ pub(crate) fn frontend(
     let caches = [
         ("owner-cache-bytes", config.owner_cache_bytes),
         ("collection-memory-bytes", config.collection_memory_bytes),
+        ("search-memory-bytes", config.index_bytes_max()),
+        ("operation-bytes-max", config.operation_bytes_max),
+        ("follower-backlog-bytes", config.follower_backlog_bytes),
     ];
     let sizes = sizing::report(process.memory, &caches);
+    let plan = process.plan.as_ref();
     run("frontend", &process, exit_with_parent, async move |metrics, shutdown| {
         tracing::info!("{sizes}");
+        keep_to(plan, config.memory.headroom.clone())?;
         linked::frontend(config, metrics, shutdown).await
     })
 }
@@ -70,11 +76,24 @@ pub(crate) fn worker(
     let (mut config, process) = crate::settings::worker::read(flags, env)?;
     config.version = VERSION;
     end_on_panic();
-    let sizes = sizing::report(process.memory, &[("cache-bytes", config.cache_bytes)]);
+    let parts = [("cache-bytes", config.cache_bytes), ("queue-bytes-max", config.queue_bytes_max)];
+    let sizes = sizing::report(process.memory, &parts);
+    let plan = process.plan.as_ref();
     run("worker", &process, exit_with_parent, async move |metrics, shutdown| {
         tracing::info!("{sizes}");
+        keep_to(plan, plan.map(|plan| Headroom::new(plan.ceiling())).unwrap_or_default())?;
         linked::worker(config, metrics, shutdown).await
     })
+}
+
+/// Warns if the process may outgrow its memory, and starts to measure its `headroom`. Does nothing if the memory is
+/// unknown.
+fn keep_to(plan: Option<&Plan>, headroom: Headroom) -> anyhow::Result<()> {
+    let Some(plan) = plan else { return Ok(()) };
+    if let Some((finding, advice)) = plan.excess() {
+        tracing::warn!("{finding}: {advice}");
+    }
+    crate::memory::watch(headroom).context("watching the memory")
 }
 
 /// Exits the process when any task panics. Otherwise the worker could leave writes unanswered or

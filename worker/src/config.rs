@@ -90,9 +90,14 @@ settings! {
         /// Only a large table gets the index.
         pub prefix_index: bool,
 
-        /// Maximum bytes waiting for a commit; more get BUSY
-        #[setting("queue-bytes-max", "SIZE", default = "256MiB", parse = size)]
-        pub queue_bytes_max: usize,
+        /// Maximum bytes waiting for a commit; more get BUSY [default: chosen from `memory-bytes`]
+        #[setting("queue-bytes-max", "SIZE", parse = size)]
+        /// Rows that are copied from other workers have a queue of the same size.
+        pub queue_bytes_max: usize = 256 * 1024 * 1024,
+
+        /// The size of the answers that wait for one slow stream, in bytes, above which its requests are not read. It
+        /// is no setting: the binary chooses it from the memory.
+        pub reply_bytes_max: usize = 64 * 1024 * 1024,
 
         /// Maximum requests waiting for a commit; more get BUSY
         #[setting("queue-len-max", "N", default = "65536", parse = count)]

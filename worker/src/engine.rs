@@ -86,6 +86,7 @@ pub struct Engine {
     conflicts: Notify,
     lost: Notify,
     callers: RwLock<HashMap<u64, Arc<ReplyQueue>>>,
+    reply_bytes_max: usize,
     last_caller: AtomicU64,
     /// The identity of the worker's data. It is `None` until the store is first opened.
     identity: Mutex<Option<Identity>>,
@@ -132,6 +133,7 @@ impl Engine {
         Self {
             id: config.id.clone(),
             cluster_id: config.cluster_id.clone(),
+            reply_bytes_max: config.reply_bytes_max,
             store,
             replica: Mutex::new(Replica::new(limits)),
             gate: tokio::sync::RwLock::new(()),
@@ -400,7 +402,7 @@ impl Engine {
     /// Registers a stream of requests until the result is dropped.
     pub(crate) fn register(self: &Arc<Self>) -> Registration {
         let caller = self.last_caller.fetch_add(1, Ordering::Relaxed) + 1;
-        let replies = Arc::new(ReplyQueue::default());
+        let replies = Arc::new(ReplyQueue::new(self.reply_bytes_max));
         self.callers.write().insert(caller, replies.clone());
         Registration { engine: self.clone(), caller, replies }
     }

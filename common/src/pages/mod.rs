@@ -38,7 +38,7 @@ pub(crate) use self::format::{is_root, parse_root};
 pub use self::garbage::Sweep;
 pub use self::name::{PageName, owner_of};
 pub use self::pager::{MemorySource, Pager, SUSPECTS_MAX, Source};
-pub use self::run::{Interrupt, blocking, catch_damage, inline, spend};
+pub use self::run::{Interrupt, blocking, blocking_within, catch_damage, inline, spend};
 pub(crate) use self::run::{intact, leave_inline};
 pub use self::sizes::Sizes;
 pub(crate) use self::sizes::sizes;

@@ -3,13 +3,16 @@
 //! An interruption unwinds the stack, so the code must work on clones that its caller can drop. It
 //! is no panic: the panic hook is not called.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
+use crate::memory::{Headroom, OUT_OF_MEMORY};
 use crate::value::Damaged;
 
 /// The work that an inline run may do, in records visited: a few milliseconds.
 const INLINE_WORK_MAX: usize = 50_000;
+/// The work between two looks at the memory of a blocking run, in records visited.
+const UNCHECKED_WORK_MAX: usize = 16_384;
 
 /// Why a run did not finish.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -20,6 +23,9 @@ pub enum Interrupt {
     WouldBlock,
     #[error("a page could not be read or written")]
     Unavailable,
+    /// The run has outgrown the memory that is left. Only [`blocking_within`] returns this.
+    #[error("{OUT_OF_MEMORY}")]
+    OutOfMemory,
     #[error(transparent)]
     Damaged(#[from] Damaged),
 }
@@ -32,6 +38,9 @@ enum Mode {
 
 thread_local! {
     static MODE: Cell<Mode> = const { Cell::new(Mode::Blocking { misses: 0 }) };
+    /// The headroom that binds the present blocking run, with the resident size at which that run began.
+    static BOUND: RefCell<Option<(Headroom, usize)>> = const { RefCell::new(None) };
+    static UNCHECKED_WORK: Cell<usize> = const { Cell::new(0) };
 }
 
 /// Runs `work` on a thread that must not block, such as one of the async runtime's. If `work` misses a page or takes
@@ -43,6 +52,27 @@ pub fn inline<T>(work: impl FnOnce() -> T) -> Result<T, Interrupt> {
 /// Runs `work` on a thread that may wait for pages to be read. If a page is unavailable or damaged, the stack of `work`
 /// is unwound and the reason is returned.
 pub fn blocking<T>(work: impl FnOnce() -> T) -> Result<T, Interrupt> {
+    run_bound(None, work)
+}
+
+/// Runs `work` like [`blocking`], but interrupts it once the process has grown by more than `headroom` allows. It suits
+/// work whose result may be as large as a collection.
+pub fn blocking_within<T>(headroom: &Headroom, work: impl FnOnce() -> T) -> Result<T, Interrupt> {
+    run_bound(Some((headroom.clone(), headroom.resident())), work)
+}
+
+fn run_bound<T>(bound: Option<(Headroom, usize)>, work: impl FnOnce() -> T) -> Result<T, Interrupt> {
+    /// Restores the bound of the enclosing run, also after a panic, since the thread is used again.
+    struct Outer(Option<(Headroom, usize)>);
+
+    impl Drop for Outer {
+        fn drop(&mut self) {
+            BOUND.set(self.0.take());
+        }
+    }
+
+    let _outer = Outer(BOUND.replace(bound));
+    UNCHECKED_WORK.set(0);
     run(Mode::Blocking { misses: 0 }, work)
 }
 
@@ -68,11 +98,27 @@ pub(super) fn interrupt(reason: Interrupt) -> ! {
 }
 
 /// Charges an inline run for work that takes as long as visiting this many records, and interrupts the run if that
-/// exceeds its allowance. Does nothing in a blocking run.
+/// exceeds its allowance. A run of [`blocking_within`] has its memory checked instead.
 pub fn spend(records: usize) {
     if let Mode::Inline { work_left } = MODE.get() {
         let work_left = work_left.checked_sub(records).unwrap_or_else(|| interrupt(Interrupt::WouldBlock));
         MODE.set(Mode::Inline { work_left });
+    } else {
+        UNCHECKED_WORK.set(UNCHECKED_WORK.get().saturating_add(records));
+        if UNCHECKED_WORK.get() >= UNCHECKED_WORK_MAX {
+            check_memory();
+        }
+    }
+}
+
+#[cold]
+fn check_memory() {
+    UNCHECKED_WORK.set(0);
+    let is_over = |(headroom, before): &(Headroom, usize)| {
+        !headroom.allows(headroom.resident().saturating_sub(*before))
+    };
+    if BOUND.with_borrow(|bound| bound.as_ref().is_some_and(is_over)) {
+        interrupt(Interrupt::OutOfMemory);
     }
 }
 
@@ -83,7 +129,9 @@ pub(super) fn is_inline() -> bool {
 /// Interrupts the current run if it is inline, so that it is repeated on a thread that may block. Does nothing in a
 /// blocking run.
 pub(crate) fn leave_inline() {
-    spend(usize::MAX);
+    if is_inline() {
+        interrupt(Interrupt::WouldBlock);
+    }
 }
 
 /// Counts a node that is not in memory, and returns how many the run has missed before. An inline run is interrupted
@@ -98,4 +146,23 @@ pub(super) fn miss() -> usize {
 /// they are used.
 pub(crate) fn intact<T, E>(decoded: Result<T, E>) -> T {
     decoded.unwrap_or_else(|_| interrupt(Damaged.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bound_run_may_take_half_of_the_memory_that_was_left() {
+        let headroom = Headroom::new(100 << 20);
+        let grow_to = |mib: usize| {
+            headroom.set_resident(mib << 20);
+            spend(UNCHECKED_WORK_MAX);
+        };
+        for (mib, outcome) in [(60, Ok(())), (61, Err(Interrupt::OutOfMemory))] {
+            headroom.set_resident(20 << 20);
+            assert_eq!(blocking_within(&headroom, || grow_to(mib)), outcome);
+        }
+        assert_eq!(blocking(|| grow_to(500)), Ok(()), "the bound has ended with its run");
+    }
 }

@@ -6,7 +6,7 @@
 use std::alloc::{GlobalAlloc, Layout};
 use std::ffi::c_long;
 
-use libmimalloc_sys::{mi_malloc, mi_option_set_default, mi_option_t, mi_realloc};
+use libmimalloc_sys::{mi_collect, mi_malloc, mi_option_set_default, mi_option_t, mi_realloc};
 use mimalloc::MiMalloc;
 
 #[global_allocator]
@@ -57,6 +57,12 @@ const PURGE_DELAY_MS: c_long = 30_000;
 pub fn configure() {
     // SAFETY: it only stores a number, and no other thread can be reading it.
     unsafe { mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS) }
+}
+
+/// Returns the freed memory that the allocator keeps to the kernel, without waiting for its delay to pass.
+pub fn release() {
+    // SAFETY: any thread may call it at any time.
+    unsafe { mi_collect(true) }
 }
 
 #[cfg(test)]

@@ -21,9 +21,11 @@ fn checked<C>(report: &mut Report, read: Result<(C, Process), Problems>) -> Opti
 }
 
 pub(super) async fn frontend(report: &mut Report, args: FrontendArgs) {
-    let Some((config, _)) = checked(report, settings::frontend::read(args.flags, &ProcessEnvironment)) else {
+    let Some((config, process)) = checked(report, settings::frontend::read(args.flags, &ProcessEnvironment))
+    else {
         return;
     };
+    machine::memory(report, "frontend", process.plan.as_ref());
     for (setting, address) in
         [("resp", config.resp_listen), ("rest", config.rest_listen), ("listen", config.grpc_listen)]
     {
@@ -65,6 +67,7 @@ pub(super) async fn worker(report: &mut Report, args: WorkerArgs) {
     else {
         return;
     };
+    machine::memory(report, "worker", process.plan.as_ref());
     machine::port(report, "listen", config.grpc_listen);
     if let Some(address) = config.metrics_listen {
         machine::port(report, "metrics-listen", address);

@@ -1,4 +1,4 @@
-//! Checks of ports, disks, clocks and certificates.
+//! Checks of ports, disks, memory, clocks and certificates.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -11,6 +11,7 @@ use tercet_tls::Files;
 use x509_parser::pem::Pem;
 
 use super::{Level, Report};
+use crate::settings::sizing::Plan;
 
 /// The free disk space, in bytes, below which the doctor reports a problem. PostgreSQL's write-ahead log alone may grow
 /// by this much.
@@ -44,6 +45,17 @@ pub(crate) fn disk(report: &mut Report, subject: &str, free_bytes: u64) {
     };
     let advice = "grow the disk or add a worker: PostgreSQL stops when its disk is full";
     report.add(level, subject, format!("{} of disk are free", HumanBytes(free_bytes)), advice);
+}
+
+/// Reports whether the parts of a `role`, such as `frontend`, fit into its memory. Says nothing if that is unknown.
+pub(crate) fn memory(report: &mut Report, role: &str, plan: Option<&Plan>) {
+    let Some(plan) = plan else { return };
+    let Some((finding, advice)) = plan.excess() else {
+        return report.ok("memory", format!("{role}: its limits fit into its memory"));
+    };
+    // A small machine with the defaults runs well enough under a small load.
+    let level = if plan.has_raised_settings() { Level::Problem } else { Level::Warning };
+    report.add(level, "memory", format!("{role}: {finding}"), &advice);
 }
 
 pub(crate) fn clock(report: &mut Report, subject: &str, ahead_ms: i64) {

@@ -38,8 +38,8 @@ pub(super) fn check(mut r: Reader<'_>) -> Result<(Config, Process), Problems> {
             "cluster-secret" => c.cluster_secret = r.cluster_secret(),
             "tls-cert" => c.tls = tls::for_clients(&mut r),
             "cluster-tls-cert" => c.cluster_tls = tls::for_cluster(&mut r),
-            // These are read below, because their defaults depend on the settings of the process.
-            "owner-cache-bytes" | "collection-memory-bytes" | "trace-sample" => {}
+            // This one is read below, because its default depends on the settings of the process.
+            "trace-sample" => {}
             key => r.set(key, &mut c),
         }
     }
@@ -47,11 +47,11 @@ pub(super) fn check(mut r: Reader<'_>) -> Result<(Config, Process), Problems> {
         c.slow_timeout = c.request_timeout;
     }
     c.slow_timeout = c.slow_timeout.max(c.request_timeout);
-    let process = Process::read(&mut r);
-    super::sizing::read_frontend(&mut r, &mut c, process.memory);
+    let mut process = Process::read(&mut r);
     c.trace_sample = process.otlp_endpoint.as_ref().map(|_| TRACE_SAMPLE);
     r.set("trace-sample", &mut c);
     relations(&mut r, &c);
+    process.plan = process.memory.map(|memory| super::sizing::plan_frontend(&r, &mut c, memory));
     r.finish(Some((c, process)))
 }
 
@@ -207,9 +207,10 @@ mod tests {
             text.split("\n    ").filter(|l| !l.starts_with([' ', ']', ')', '}'])).map(str::to_owned).collect()
         };
         for (b, a) in fields(&before).iter().zip(&fields(&after)).skip(1) {
-            // The workers are checked above, and the other three fields have no setting.
-            let is_exempt =
-                ["workers", "version", "pools", "copy_page_keys_max"].iter().any(|name| b.starts_with(name));
+            // The workers are checked above, and the other four fields have no setting.
+            let is_exempt = ["workers", "version", "pools", "memory", "copy_page_keys_max"]
+                .iter()
+                .any(|name| b.starts_with(name));
             assert!(b != a || is_exempt, "unchanged: {b}");
         }
     }

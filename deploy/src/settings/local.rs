@@ -8,6 +8,7 @@ use tercet_config::Config;
 
 use super::frontend::{self, FrontendRole};
 use super::process::Process;
+use super::sizing::{LocalMemory, Plan};
 use super::tls::{MODES, is_demanded};
 use super::worker::{self, WorkerRole};
 use super::{Environment, Origin, Problems, Reader, keys, variable};
@@ -90,6 +91,23 @@ pub(crate) struct LocalSettings {
     pub(crate) memory: Option<u64>,
     /// A sentence for each variable and each line of the file that is ignored.
     pub(crate) warnings: Vec<String>,
+}
+
+impl LocalSettings {
+    /// Returns how a frontend and a worker of a cluster with so many of each will divide their memory, if it is known.
+    pub(crate) fn plans(&self, frontends: usize, workers: usize) -> [Option<Plan>; 2] {
+        let memory = LocalMemory::divide(self.memory, frontends, workers);
+        let part = |memory: u64, flags: &[(&str, &str)]| {
+            let mut reader = Reader::without_flags(&self.parts, BTreeMap::new());
+            reader.flags.extend(flags.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
+            reader.flags.insert("memory-bytes".to_owned(), memory.to_string());
+            reader
+        };
+        let frontend = |memory| frontend::check(part(memory, &[("workers", "a,b,c")])).ok()?.1.plan;
+        let worker =
+            |memory| worker::check(part(memory, &[("id", "a"), ("postgres", "host=/")])).ok()?.1.plan;
+        [memory.per_frontend.and_then(frontend), memory.per_worker.and_then(worker)]
+    }
 }
 
 /// The things that the options of `tercet up` supply to its parts, and that other settings depend on.

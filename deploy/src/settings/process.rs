@@ -4,7 +4,7 @@ use tercet_settings::parse::count;
 use tercet_settings::{Setting, Settings, settings};
 
 use super::Reader;
-use super::sizing::MemoryShare;
+use super::sizing::{MemoryShare, Plan};
 
 pub(crate) const SETTINGS: &[Setting] = Process::SETTINGS;
 
@@ -16,13 +16,16 @@ settings! {
         #[setting("threads", "N", default = "half of the cores", parse = threads)]
         pub(crate) threads: usize = super::threads::for_role(),
 
-        /// The memory from which the caches are sized, as a size or as a share of the machine's or the container's
+        /// The memory that the process stays within, as a size or as a share of the machine's or the container's
         /// memory
         #[setting("memory-bytes", "SIZE|PERCENT", default = "100%", parse = MemoryShare::parse)]
         pub(crate) memory_share: MemoryShare,
 
         /// The bytes of memory that `memory_share` gives the process on this machine, if they are known.
         pub(crate) memory: Option<u64> = None,
+
+        /// The division of `memory` among the parts of the role, if it is known.
+        pub(crate) plan: Option<Plan> = None,
 
         /// The log level, or levels by module, such as `info,tercet_worker=debug`
         #[setting("log", "FILTER", default = "info", parse = log_filter)]

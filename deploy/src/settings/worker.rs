@@ -41,14 +41,12 @@ pub(super) fn check(mut r: Reader<'_>) -> Result<(Config, Process), Problems> {
             }
             "cluster-secret" => c.cluster_secret = r.cluster_secret(),
             "cluster-tls-cert" => c.cluster_tls = tls::for_cluster(&mut r),
-            // This one is read below, because its default depends on the settings of the process.
-            "cache-bytes" => {}
             key => r.set(key, &mut c),
         }
     }
-    let process = Process::read(&mut r);
-    super::sizing::read_worker(&mut r, &mut c, process.memory);
+    let mut process = Process::read(&mut r);
     relations(&mut r, &c);
+    process.plan = process.memory.map(|memory| super::sizing::plan_worker(&r, &mut c, memory));
     r.finish(Some((c, process)))
 }
 

@@ -172,7 +172,7 @@ async fn up(mut args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
     let memory = LocalMemory::divide(settings.memory, frontends.len(), manifest.workers.len());
     if let (Some(frontend), Some(worker)) = (memory.per_frontend, memory.per_worker) {
         progress.say(&format!(
-            "sizing the caches for {} of memory per frontend, and {} per worker with its PostgreSQL",
+            "counting on {} of memory per frontend, and {} per worker with its PostgreSQL",
             HumanBytes(frontend),
             HumanBytes(worker)
         ));

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use nix::sys::statvfs::statvfs;
-use tercet_cli::datadir::DataDir;
+use tercet_cli::datadir::{DataDir, WORKERS_DEFAULT};
 use tercet_common::WorkerId;
 use tercet_worker::Config;
 
@@ -90,6 +90,10 @@ fn check_settings(report: &mut Report, args: &mut UpArgs) -> Option<(tercet_conf
         }
     };
     report.settings(None, &settings.warnings);
+    let plans = settings.plans(args.frontends.into(), args.workers.unwrap_or(WORKERS_DEFAULT).into());
+    for (role, plan) in ["frontend", "worker"].into_iter().zip(plans) {
+        machine::memory(report, role, plan.as_ref());
+    }
     if password.is_none() {
         let protected_mode = settings.frontend.protected_mode;
         for refusal in

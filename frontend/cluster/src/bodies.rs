@@ -41,11 +41,6 @@ const PIECE_HEDGE_AFTER: Duration = Duration::from_millis(250);
 /// [`RETRY_MAX`].
 const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_millis(500);
-/// The memory budget for all downloaded bodies that are still in use, in KiB.
-const FETCHED_KIB_MAX: usize = 256 * 1024;
-/// The memory budget, in KiB, for values that a quorum has stored and that are still being uploaded
-/// to a slower replica.
-const LAGGING_KIB_MAX: usize = 128 * 1024;
 /// The maximum total size of the large values on one page of a listing, in bytes. The first such
 /// value on a page is included even if it is larger.
 const PAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -56,7 +51,12 @@ const REREADS_MAX: usize = 16;
 /// The state that all transfers of large values share: the memory budgets, the counters of
 /// progress, and the uploads under way.
 pub(super) struct Bodies {
+    /// The memory budget for all downloaded bodies that are still in use, with a permit for each KiB.
     memory: Arc<Semaphore>,
+    /// The size of `memory`, in KiB.
+    fetched_kib_max: usize,
+    /// The memory budget for values that a quorum has stored and that are still being uploaded to a slower replica.
+    /// It is half as large as `memory`.
     lagging: Arc<Semaphore>,
     pieces_fetched: AtomicU64,
     pieces_given: AtomicU64,
@@ -88,11 +88,12 @@ impl Drop for Upload<'_> {
 }
 
 impl Bodies {
-    pub(super) fn new(cluster: Weak<Cluster>) -> Self {
-        let memory = Arc::new(Semaphore::new(FETCHED_KIB_MAX));
+    pub(super) fn new(cluster: Weak<Cluster>, fetched_bytes_max: usize) -> Self {
+        let fetched_kib_max = fetched_bytes_max.div_ceil(1024);
         Self {
-            memory,
-            lagging: Arc::new(Semaphore::new(LAGGING_KIB_MAX)),
+            memory: Arc::new(Semaphore::new(fetched_kib_max)),
+            fetched_kib_max,
+            lagging: Arc::new(Semaphore::new(fetched_kib_max / 2)),
             pieces_fetched: AtomicU64::new(0),
             pieces_given: AtomicU64::new(0),
             answered: AtomicU64::new(0),
@@ -105,7 +106,7 @@ impl Bodies {
     /// Reserves `bytes` of the memory budget for downloads, waiting in line if necessary. Fails
     /// with [`Missing::Full`] once no download has received a piece for `timeout`.
     async fn reserve(&self, bytes: usize, timeout: Duration) -> Result<OwnedSemaphorePermit, Missing> {
-        let units = bytes.div_ceil(1024).min(FETCHED_KIB_MAX) as u32;
+        let units = bytes.div_ceil(1024).min(self.fetched_kib_max) as u32;
         let memory = self.memory.clone().acquire_many_owned(units);
         let fetched = || self.pieces_fetched.load(Ordering::Relaxed);
         unless_stalled(timeout, fetched, memory).await.and_then(Result::ok).ok_or(Missing::Full)
@@ -277,7 +278,7 @@ impl Cluster {
             let Some(ended) = uploads.join_next().await else { return false };
             have.extend(ended.ok().flatten());
         }
-        let units = data.len().div_ceil(1024).min(LAGGING_KIB_MAX) as u32;
+        let units = data.len().div_ceil(1024).min(self.bodies.fetched_kib_max / 2) as u32;
         if let Ok(memory) = self.bodies.lagging.clone().try_acquire_many_owned(units) {
             tokio::spawn(async move {
                 while uploads.join_next().await.is_some() {}

@@ -88,6 +88,7 @@ impl Cluster {
             let peer = roster.add(|ix| {
                 let seed = self.me.0.wrapping_add(u64::from(ix)) | 1;
                 let link = Link::new(ix, member.id.clone(), self.config.cluster_secret.clone(), seed);
+                link.limit_queues(self.config.memory.transit_bytes);
                 Peer::new(ix, member.id.clone(), &member.uuid, link)
             });
             self.instruments.add_worker(&peer.id);

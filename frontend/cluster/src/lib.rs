@@ -161,6 +161,7 @@ impl Cluster {
             tokio::runtime::Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
         let partitions = numbering.names().partitions;
         let cores = threads.div_ceil(THREADS_PER_CORE).clamp(1, CORES_MAX.min(partitions.count()));
+        let transit_bytes = config.memory.transit_bytes;
         Arc::new_cyclic(|this| Self {
             archive: archive::Archive::new(&config),
             pages: pages::Pages::new(this.clone(), me, page_bytes(&config)),
@@ -187,7 +188,7 @@ impl Cluster {
             asks: PendingRequests::default(),
             key_names: tercet_coordinator::inspect::KeyNames::default(),
             feed_polled_at: parking_lot::Mutex::default(),
-            bodies: Bodies::new(this.clone()),
+            bodies: Bodies::new(this.clone(), transit_bytes),
             transactor: Transactor::new(),
             features: AtomicU32::new(u32::MAX),
             is_epoch_refused: AtomicBool::new(false),

@@ -251,6 +251,10 @@ impl Cores for LockedCores<'_> {
         self.keeps_locks = false;
         seen
     }
+
+    fn has_memory_for(&self, loaded_bytes: usize) -> bool {
+        self.cluster.config.memory.headroom.allows(loaded_bytes)
+    }
 }
 
 impl Cluster {

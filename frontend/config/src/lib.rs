@@ -14,6 +14,7 @@ use tercet_commands::EventClasses;
 pub use tercet_common::Secret;
 use tercet_common::WorkerId;
 pub use tercet_common::eviction::{EvictionOrder, EvictionPolicy};
+pub use tercet_common::memory::{Headroom, MemoryLimits};
 pub use tercet_common::pools::PoolSizes;
 use tercet_settings::address::{self, listen};
 use tercet_settings::parse::*;
@@ -26,7 +27,7 @@ pub use self::location::{Location, is_mistaken_path};
 use self::parse::*;
 pub use self::shared::SharedSetting;
 use self::shared::{
-    as_location, as_seconds, as_text, as_word, as_yes_no, if_set, never, presence, unordered,
+    as_index_limit, as_location, as_seconds, as_text, as_word, as_yes_no, if_set, never, presence, unordered,
 };
 
 settings! {
@@ -150,9 +151,10 @@ settings! {
         #[setting("read-lease", "DURATION", default = "0", parse = duration, compare = never)]
         pub read_lease: Duration,
 
-        /// Memory for search indexes
-        #[setting("search-memory-bytes", "SIZE", default = "1GiB", parse = bytes, compare = as_text)]
-        pub search_memory_bytes: usize,
+        /// Memory for search indexes [default: chosen from `memory-bytes`]
+        #[setting("search-memory-bytes", "SIZE", parse = bytes, compare = as_index_limit)]
+        /// [`Self::index_bytes_max`] gives the limit that applies.
+        pub search_memory_bytes: Option<usize> = None,
 
         /// Delay before a read also asks the third replica
         #[setting("hedge-after", "DURATION", default = "50ms", parse = timeout, compare = never)]
@@ -177,10 +179,11 @@ settings! {
         #[setting("operations-max", "N", default = "100000", parse = count, compare = never)]
         pub operations_max: usize,
 
-        /// Maximum bytes of commands and long replies in flight; further ones wait
-        #[setting("operation-bytes-max", "SIZE", default = "1GiB", parse = size, compare = never)]
+        /// Maximum bytes of commands and long replies in flight; further ones wait [default: chosen from
+        /// `memory-bytes`]
+        #[setting("operation-bytes-max", "SIZE", parse = size, compare = never)]
         /// The limit is for both gateways together.
-        pub operation_bytes_max: usize,
+        pub operation_bytes_max: usize = 1024 * 1024 * 1024,
 
         /// Silence after which a worker counts as dead
         #[setting("heartbeat-timeout", "DURATION", default = "6s", parse = timeout, compare = as_seconds)]
@@ -238,10 +241,11 @@ settings! {
         #[setting("archive-backlog-bytes", "SIZE", default = "1GiB", parse = size, compare = as_text)]
         pub archive_backlog_bytes: usize,
 
-        /// How far a Redis follower may fall behind before it needs a new snapshot
-        #[setting("follower-backlog-bytes", "SIZE", default = "256MiB", parse = size, compare = never)]
+        /// How far a Redis follower may fall behind before it needs a new snapshot [default: chosen from
+        /// `memory-bytes`]
+        #[setting("follower-backlog-bytes", "SIZE", parse = size, compare = never)]
         /// This much of the replication stream is kept for each kind of follower.
-        pub follower_backlog_bytes: usize,
+        pub follower_backlog_bytes: usize = 256 * 1024 * 1024,
 
         /// Send JSON documents to Redis and Valkey followers, which then need a JSON module
         #[setting("follower-json", "YES|NO", default = "no", parse = yes_no, compare = as_yes_no)]
@@ -281,6 +285,8 @@ settings! {
 
         pub pools: PoolSizes = PoolSizes::default(),
 
+        pub memory: MemoryLimits = MemoryLimits::default(),
+
         /// The most keys that a copy for a second site locks at once. It is no setting: only simulations change it.
         pub copy_page_keys_max: usize = 1_024,
     }
@@ -296,9 +302,19 @@ impl Config {
     pub const VALUE_BYTES_CEILING: usize = VALUE_BYTES_CEILING;
 
     /// Creates the settings of a frontend for these workers, with the default for everything else. The defaults do not
-    /// depend on the machine: the binary sizes the caches from its memory.
+    /// depend on the machine: the binary derives the limits on memory from `memory-bytes`.
     pub fn new(workers: Vec<RingWorker>) -> Self {
         Self { workers, ..Self::defaults() }
+    }
+
+    /// The size of all search indexes, in bytes, above which writes that add to them are refused.
+    pub fn index_bytes_max(&self) -> usize {
+        self.search_memory_bytes.unwrap_or(self.memory.index_bytes)
+    }
+
+    /// The bytes by which the indexes may exceed [`Self::index_bytes_max`] before one is given up.
+    pub fn index_margin_bytes(&self) -> usize {
+        self.memory.index_margin_bytes.max(self.index_bytes_max() / 4)
     }
 }
 

@@ -42,6 +42,6 @@ pub use api::{
     OpError, ReadLevel, ReadOp, RowId, ScanFilter, ScanPage, Update, WorkerReadError, WriteOp, Written,
     check_loadable, loaded,
 };
-pub use pages::with_pages;
+pub use pages::{with_pages, with_pages_within};
 pub use responder::Answer;
 pub use transaction::{CommitError, Need, Transaction};

@@ -7,7 +7,7 @@ use tercet_commands::rdb::file;
 use tercet_common::{Database, Row};
 use tercet_coordinator::api::data_of;
 use tercet_coordinator::snapshot::{Page, SnapshotError, media_types};
-use tercet_coordinator::{Coordinator, check_loadable, with_pages};
+use tercet_coordinator::{Coordinator, check_loadable, with_pages_within};
 use tercet_effects::push_to_file;
 use tercet_runner::rows::save_if_intact;
 use tokio::time::{Instant, sleep};
@@ -93,7 +93,10 @@ impl SnapshotEncoder {
         let (format, place) = (&self.format, self.place);
         let attempt = || {
             let (coordinator, format, page) = (coordinator.clone(), format.clone(), page.clone());
-            async move { Ok(with_pages(move || encode(&coordinator, &format, &page, place)).await?) }
+            let headroom = coordinator.hub().memory().headroom.clone();
+            async move {
+                Ok(with_pages_within(headroom, move || encode(&coordinator, &format, &page, place)).await?)
+            }
         };
         let (chunk, next) = retry_through_outage(attempt).await??;
         self.place = next;

@@ -10,10 +10,6 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 use tercet_common::{Key, UnixMillis};
 
-/// The most memory for the schedule of hashes, enough for about a million short keys. A hash that does not
-/// fit is deleted only once a command meets it again.
-const BYTES_MAX: usize = 256 << 20;
-
 #[derive(Default)]
 pub struct FieldExpirySchedule(Mutex<Schedule>);
 
@@ -29,14 +25,15 @@ fn weight(key: &Key) -> usize {
 }
 
 impl FieldExpirySchedule {
-    /// Schedules the removal of a hash's expired fields at `end`, and returns `false` if the schedule is
-    /// full. The earliest time for a key counts, because the write that set a later one may yet fail.
-    pub fn note(&self, key: &Key, end: UnixMillis) -> bool {
+    /// Schedules the removal of a hash's expired fields at `end`, and returns `false` if the schedule takes
+    /// `bytes_max` already. Such a hash is deleted only once a command meets it again. The earliest time for a key
+    /// counts, because the write that set a later one may yet fail.
+    pub fn note(&self, key: &Key, end: UnixMillis, bytes_max: usize) -> bool {
         let mut schedule = self.0.lock();
         match schedule.by_key.get(key).copied() {
             Some(noted) if noted <= end => return true,
             Some(noted) => drop(schedule.by_time.remove(&(noted, key.clone()))),
-            None if schedule.bytes >= BYTES_MAX => return false,
+            None if schedule.bytes >= bytes_max => return false,
             None => schedule.bytes += weight(key),
         }
         let key = key.detached();

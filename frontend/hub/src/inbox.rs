@@ -6,14 +6,15 @@
 //! client disconnected.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 use tercet_commands::{Message, Reply};
+use tercet_common::memory::Headroom;
 
 use super::channels::Subscriptions;
 
@@ -64,12 +65,19 @@ pub struct InboxLimits {
     /// off.
     pub soft_bytes: AtomicUsize,
     pub soft_seconds: AtomicU64,
+    /// The frontend's headroom, which limits all inboxes together.
+    pub(super) headroom: OnceLock<Headroom>,
 }
 
 impl Default for InboxLimits {
     /// Returns Redis's default limits for the output buffer of a subscriber.
     fn default() -> Self {
-        Self { hard_bytes: (32 << 20).into(), soft_bytes: (8 << 20).into(), soft_seconds: 60.into() }
+        Self {
+            hard_bytes: (32 << 20).into(),
+            soft_bytes: (8 << 20).into(),
+            soft_seconds: 60.into(),
+            headroom: OnceLock::new(),
+        }
     }
 }
 
@@ -104,7 +112,8 @@ impl Queue {
     }
 
     fn exceeds(&mut self, limits: &InboxLimits) -> bool {
-        if self.bytes > limits.hard_bytes.load(Ordering::Relaxed) {
+        let is_allowed = limits.headroom.get().is_none_or(|headroom| headroom.allows(self.bytes));
+        if !is_allowed || self.bytes > limits.hard_bytes.load(Ordering::Relaxed) {
             return true;
         }
         let soft = limits.soft_bytes.load(Ordering::Relaxed);
@@ -238,6 +247,7 @@ mod tests {
                 hard_bytes: hard.into(),
                 soft_bytes: soft.into(),
                 soft_seconds: seconds.into(),
+                ..InboxLimits::default()
             }),
         )
     }

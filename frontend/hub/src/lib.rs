@@ -32,13 +32,14 @@ pub mod tracking;
 pub mod usage;
 pub mod watches;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tercet_commands::{Call, EncodingLimits, Event, EventClasses, Lookup, Message, Notice, Server, Usage};
 use tercet_common::eviction::EvictionOrder;
+use tercet_common::memory::MemoryLimits;
 use tercet_common::message::KNOWS_BLOOM_FILTERS;
 use tercet_common::symptom::BackgroundWork;
 use tercet_common::{Key, UnixMillis};
@@ -67,6 +68,7 @@ pub struct Hub {
 
 #[derive(Default)]
 struct Shared {
+    memory: OnceLock<MemoryLimits>,
     background: BackgroundWork,
     changes: Changes,
     replication_offset: ReplicationOffset,
@@ -99,6 +101,20 @@ pub struct Caller {
 impl Hub {
     pub fn for_caller(self, caller: Caller) -> Self {
         Self { caller, ..self }
+    }
+
+    /// Gives the hub the frontend's limits on memory. Only the first call counts, and it must come before the hub is
+    /// used. A hub without this call has the default limits.
+    pub fn limit_memory(&self, limits: &MemoryLimits) {
+        let limits = self.shared.memory.get_or_init(|| limits.clone());
+        self.shared.changes.limit_weight(limits.kept_writes_bytes);
+        self.shared.tracking.limit_bytes(limits.table_bytes);
+        self.shared.inbox_limits.headroom.get_or_init(|| limits.headroom.clone());
+    }
+
+    pub fn memory(&self) -> &MemoryLimits {
+        static PLENTY: LazyLock<MemoryLimits> = LazyLock::new(MemoryLimits::default);
+        self.shared.memory.get().unwrap_or_else(|| &PLENTY)
     }
 
     pub fn background(&self) -> &BackgroundWork {
@@ -222,7 +238,7 @@ impl Hub {
                 Notice::Message(message) => {
                     self.channels().publish(&message);
                     if !message.is_sharded {
-                        self.outboxes().send(&message);
+                        self.outboxes().send(&message, &self.memory().headroom);
                     }
                 }
                 Notice::ScriptCommand(database, words) => self.monitors().show(database, "lua", &words),
@@ -299,7 +315,7 @@ impl Server for Hub {
             || self.changes().has_followers()
             || self.event_classes().selects(Event::FIELDS_EXPIRED);
         let due = if is_awaited { Some(next) } else { last };
-        if due.is_some_and(|due| !self.field_expiry_schedule().note(key, due)) {
+        if due.is_some_and(|due| !self.field_expiry_schedule().note(key, due, self.memory().table_bytes)) {
             // The expiry will go unnoticed, so nobody may cache the hash.
             self.tracking().invalidate(std::slice::from_ref(key), None);
         }

@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tercet_commands::Message;
+use tercet_common::memory::Headroom;
 use tokio::sync::Notify;
 
 use super::channels::{detached, weight};
@@ -44,11 +45,11 @@ impl Outboxes {
         outbox
     }
 
-    pub(super) fn send(&self, message: &Message) {
+    pub(super) fn send(&self, message: &Message, headroom: &Headroom) {
         let mut copy = None;
         for outbox in self.0.lock().iter().filter_map(Weak::upgrade) {
             let mut queue = outbox.queue.lock();
-            if queue.bytes >= BYTES_MAX {
+            if queue.bytes >= BYTES_MAX || !headroom.allows(queue.bytes) {
                 queue.dropped += 1;
                 continue;
             }
@@ -88,7 +89,7 @@ mod tests {
         let (slow, quick) = (outboxes.open(), outboxes.open());
         for number in 0..10 {
             let payload = vec![number; BYTES_MAX / 8].into();
-            outboxes.send(&Message { channel: "c".into(), payload, is_sharded: false });
+            outboxes.send(&Message { channel: "c".into(), payload, is_sharded: false }, &Headroom::default());
             assert_eq!(quick.take().await.0[0].payload[0], number);
         }
         let (batch, dropped) = slow.take().await;

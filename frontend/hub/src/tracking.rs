@@ -13,13 +13,12 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tercet_common::Key;
+use tercet_common::memory::MemoryLimits;
 
 use super::inbox::{Inbox, Push};
 
 /// The default of `tracking-table-max-keys`.
 const KEYS_MAX: usize = 1_000_000;
-/// The most memory for the table of tracked keys, in bytes, whatever `tracking-table-max-keys` allows.
-const TABLE_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// A tracked key's overhead beside its name and its readers, roughly.
 const KEY_OVERHEAD_BYTES: usize = 96;
 
@@ -130,6 +129,8 @@ struct Table {
     key_bytes: usize,
     /// The most keys that are tracked (`tracking-table-max-keys`), or 0 for no limit.
     keys_max: usize,
+    /// The most memory for the table, in bytes, whatever `keys_max` allows.
+    bytes_max: usize,
 }
 
 impl Table {
@@ -169,7 +170,7 @@ impl Table {
     /// Invalidates keys until the table is within its limits. It takes those sorted after the
     /// newest key, which spreads evictions the way reads are spread.
     fn evict(&mut self, newest: &[u8]) {
-        while self.bytes() > TABLE_BYTES_MAX || self.keys_max > 0 && self.readers.len() > self.keys_max {
+        while self.bytes() > self.bytes_max || self.keys_max > 0 && self.readers.len() > self.keys_max {
             let after = self.readers.range::<[u8], _>((Excluded(newest), Unbounded));
             let Some(victim) = after.chain(&self.readers).next().map(|(key, _)| key.clone()) else { return };
             self.invalidate(&victim, None);
@@ -191,7 +192,14 @@ pub struct Tracking {
 
 impl Default for Tracking {
     fn default() -> Self {
-        Self { is_active: false.into(), table: Mutex::new(Table { keys_max: KEYS_MAX, ..Table::default() }) }
+        Self {
+            is_active: false.into(),
+            table: Mutex::new(Table {
+                keys_max: KEYS_MAX,
+                bytes_max: MemoryLimits::default().table_bytes,
+                ..Table::default()
+            }),
+        }
     }
 }
 
@@ -262,6 +270,10 @@ impl Tracking {
         let mut table = self.table.lock();
         table.keys_max = keys_max;
         table.evict(&[]);
+    }
+
+    pub(super) fn limit_bytes(&self, bytes_max: usize) {
+        self.table.lock().bytes_max = bytes_max;
     }
 
     pub fn totals(&self) -> Totals {

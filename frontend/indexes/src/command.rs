@@ -151,8 +151,12 @@ impl Command {
             Answer::Reply(reply) => (reply, None),
             Answer::Timed(rows) => (rows.reply(began.elapsed()), None),
             Answer::Cursor(cursor) => {
-                let (reply, cursor) =
-                    self.indexes.cursors.open(&live.definition, cursor, self.client.is_resp3())?;
+                let (reply, cursor) = self.indexes.cursors.open(
+                    &live.definition,
+                    cursor,
+                    self.indexes.config.memory.query_bytes / 4,
+                    self.client.is_resp3(),
+                )?;
                 (reply, Some(cursor))
             }
         };

@@ -12,8 +12,6 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 const CURSORS_MAX: usize = 1_024;
-/// The total size of the open cursors, in bytes, from which no further one is opened.
-const BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The largest cursor id, chosen to fit a number of Lua or JavaScript. Ids are random, so that one
 /// from another frontend finds nothing.
 const ID_MAX: u64 = 99_999_999_999_999;
@@ -51,15 +49,16 @@ impl Drop for Unannounced {
 
 impl Cursors {
     /// Gives an FT.AGGREGATE cursor a random id. Returns the reply with its first rows, and a guard that
-    /// closes the cursor unless it is kept. Fails if too many cursors are open, or they are too large.
+    /// closes the cursor unless it is kept. Fails if too many cursors are open, or they take `bytes_max` together.
     pub(crate) fn open(
         self: &Arc<Self>,
         definition: &Definition,
         cursor: Cursor,
+        bytes_max: usize,
         is_resp3: bool,
     ) -> Result<(Reply, Unannounced), CommandError> {
         let open = self.0.lock();
-        if open.len() >= CURSORS_MAX || open.values().map(|open| open.bytes).sum::<usize>() >= BYTES_MAX {
+        if open.len() >= CURSORS_MAX || open.values().map(|open| open.bytes).sum::<usize>() >= bytes_max {
             return Err(CommandError::text(
                 "BUSY too many cursors are open; read them to the end, or use FT.CURSOR DEL",
             ));

@@ -1,68 +1,131 @@
 //! Accounts for the memory of all search indexes and mirrors of a frontend, and compares it with the setting
 //! `search-memory-bytes`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 
+use parking_lot::Mutex;
 use tercet_common::metrics::SEARCH_LIMIT_BYTES;
+use tercet_search::{Document, Index};
 
 /// The error for a write that would add to a search index while the indexes exceed their memory limit.
 pub const FULL: &str = "OOM command not allowed when search indexes use more than 'search-memory-bytes'";
 
-/// The least number of bytes by which the indexes may exceed their memory limit before one is given
-/// up. It is more than the writes that were accepted before the limit was reached can add.
-const MARGIN_MIN: usize = 256 * 1024 * 1024;
+/// The factor by which a write may take more memory in an index than its own size. A text of short, distinct words
+/// comes close to it.
+const GROWTH_MAX: usize = 32;
+/// The size of a document, in bytes, from which its effect on an index is worked out before it is inserted.
+const LARGE_DOCUMENT_BYTES: usize = 256 * 1024;
 
 pub(crate) struct Memory {
     used: AtomicUsize,
     /// The memory limit of all indexes, in bytes. Above it, writes that would add to an index are
     /// refused, and no new index is built.
     limit: usize,
+    /// The size of all indexes above which one that grows is given up. It exceeds `limit` by a margin, which holds the
+    /// writes that were accepted before the limit was reached. So full indexes can be built again.
+    ceiling: usize,
+    /// The size and the number of each [`Charge`] whose index is being built.
+    building: Mutex<BTreeSet<(usize, u64)>>,
+    next_number: AtomicU64,
 }
 
 impl Memory {
-    pub(crate) fn new(limit: usize) -> Arc<Self> {
+    pub(crate) fn new(limit: usize, margin: usize) -> Arc<Self> {
         SEARCH_LIMIT_BYTES.gauge(&[]).set(limit as f64);
-        Arc::new(Self { used: AtomicUsize::new(0), limit })
+        let (used, building, next_number) = Default::default();
+        Arc::new(Self { used, limit, ceiling: limit.saturating_add(margin), building, next_number })
+    }
+
+    pub(crate) fn ceiling(&self) -> usize {
+        self.ceiling
     }
 
     pub(crate) fn is_full(&self) -> bool {
         self.used.load(Relaxed) > self.limit
     }
 
-    pub(crate) fn has_room_for(&self, bytes: usize) -> bool {
-        self.used.load(Relaxed).saturating_add(bytes) <= self.limit
+    /// Whether the indexes are within `bytes` of their limit, or within a quarter of it if that is less.
+    pub(crate) fn is_nearly_full(&self, bytes: usize) -> bool {
+        self.used.load(Relaxed) > self.limit - bytes.min(self.limit / 4)
     }
 
-    /// Whether the indexes exceed their memory limit by so much that one which grows further must be given
-    /// up. The margin above the limit lets full indexes be built again after a failover.
-    pub(crate) fn is_exhausted(&self) -> bool {
-        self.used.load(Relaxed) > self.limit.saturating_add(MARGIN_MIN.max(self.limit / 4))
+    fn room(&self) -> usize {
+        self.ceiling.saturating_sub(self.used.load(Relaxed))
+    }
+
+    /// The size of the writes, in bytes, that an index can certainly take in without being given up.
+    pub(crate) fn safe_write_bytes(&self) -> usize {
+        self.room() / GROWTH_MAX
+    }
+
+    /// Whether `index` can take in a document. Only a large one is examined, since it could take the indexes far beyond
+    /// their ceiling in one step.
+    pub(crate) fn has_room_for(&self, index: &Index, document: &Document) -> bool {
+        document.memory() < LARGE_DOCUMENT_BYTES || index.growth(document) <= self.room()
     }
 }
 
 /// The memory that is accounted to one index. Dropping it subtracts that from the total.
 pub(crate) struct Charge {
     pub(crate) memory: Arc<Memory>,
+    number: u64,
     bytes: usize,
+    /// Whether `memory.building` has this charge.
+    is_building: bool,
 }
 
 impl Charge {
     pub(crate) fn new(memory: Arc<Memory>) -> Self {
-        Self { memory, bytes: 0 }
+        Self { number: memory.next_number.fetch_add(1, Relaxed), memory, bytes: 0, is_building: false }
     }
 
-    /// Sets the memory that is accounted to this index, in bytes. Returns whether it has grown.
-    pub(crate) fn set(&mut self, bytes: usize) -> bool {
+    /// Sets the memory that is accounted to this index, in bytes, and whether it is being built. Returns whether it has
+    /// grown.
+    pub(crate) fn set(&mut self, bytes: usize, is_building: bool) -> bool {
         let before = std::mem::replace(&mut self.bytes, bytes);
+        if std::mem::replace(&mut self.is_building, is_building) || is_building {
+            let mut building = self.memory.building.lock();
+            building.remove(&(before, self.number));
+            building.extend(is_building.then_some((bytes, self.number)));
+        }
         self.memory.used.fetch_add(bytes.wrapping_sub(before), Relaxed);
         bytes > before
+    }
+
+    /// Whether this index must be given up if it grows, because the indexes are above their ceiling. It is spared while
+    /// a larger one is being built, which is given up at its own next step. So after a start with too little memory,
+    /// the index that does not fit takes no smaller one with it.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.memory.used.load(Relaxed) > self.memory.ceiling
+            && self.memory.building.lock().last().is_none_or(|(largest, _)| *largest <= self.bytes)
     }
 }
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.set(0);
+        self.set(0, false);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_largest_of_the_indexes_that_are_being_built_is_given_up_first() {
+        let memory = Memory::new(100, 20);
+        let [mut small, mut large] = [(); 2].map(|()| Charge::new(memory.clone()));
+        large.set(110, true);
+        small.set(10, true);
+        assert!(memory.is_full() && !large.is_exhausted());
+        small.set(11, true);
+        assert!(large.is_exhausted() && !small.is_exhausted());
+        large.set(110, false);
+        assert!(small.is_exhausted(), "an index that is built may never grow again");
+        drop(large);
+        assert!(!memory.is_full() && !small.is_exhausted());
     }
 }

@@ -79,12 +79,13 @@ impl Indexes {
         let (cursors, known, refreshing, changed, mirrors, mirroring) = Default::default();
         // The metrics exist without an index, too.
         drop(Gauges::new());
-        let memory = Memory::new(config.search_memory_bytes);
+        let memory = Memory::new(config.index_bytes_max(), config.index_margin_bytes());
+        let size_classes = size_classes(config.memory.query_bytes);
         Arc::new(Self {
             config,
             coordinator,
             memory,
-            size_classes: size_classes(),
+            size_classes,
             cursors,
             known,
             refreshing,
@@ -98,6 +99,14 @@ impl Indexes {
     /// refused.
     pub fn are_full(&self) -> bool {
         self.memory.is_full()
+    }
+
+    /// Whether a writer of indexed keys has to wait until the indexes have taken in earlier writes, of which they have
+    /// not heard of `in_flight` bytes yet. The less memory is left, the fewer writes may be on their way. So those that
+    /// are accepted fit into the margin above the limit.
+    pub fn are_behind(&self, in_flight: usize) -> bool {
+        let backlog_max = self.memory.safe_write_bytes().checked_sub(in_flight);
+        backlog_max.is_none_or(|max| self.coordinator.hub().changes().is_an_index_behind(max))
     }
 
     /// Builds a shard's indexes before any search asks for them, and ends them when the future is dropped.

@@ -9,15 +9,15 @@ use hashbrown::HashMap;
 use tercet_commands::CommandError;
 use tercet_common::{Content, Database, Key, UnixMillis, pages};
 use tercet_coordinator::transaction::Intent;
-use tercet_coordinator::{Need, OpError};
+use tercet_coordinator::{Coordinator, Need, OpError};
 use tercet_hub::changes::UndoLog;
 use tercet_runner::Failure;
-use tercet_search::{Answer, Found, QUERY_BYTES_MAX, Query, errors};
+use tercet_search::{Answer, Found, Query, errors};
 use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use crate::admission::SizeClasses;
+use crate::admission::{SMALL_BYTES, SizeClasses};
 use crate::live::{LiveIndex, OUTDATED, Snapshot, Times};
 use crate::work::{self, SEARCHES};
 
@@ -72,6 +72,7 @@ pub(crate) async fn search<'a>(
 ) -> Result<(Answer, SemaphorePermit<'a>), Failure> {
     let _abandon = limit.abandoned.clone().drop_guard();
     let mut first = Some(snapshot);
+    let mut bytes_max = SMALL_BYTES;
     for class in classes {
         let attempt = async {
             let permit = class.permits.acquire().await.expect("nobody closes it");
@@ -80,15 +81,21 @@ pub(crate) async fn search<'a>(
                 Some(snapshot) => snapshot,
                 None => live.snapshot(limit.deadline).await?,
             };
-            let answer = answer(live, snapshot, query, limit.clone(), class.bytes_max, is_resp3).await?;
+            bytes_max = within_headroom(class.bytes_max, &live.coordinator);
+            let answer = answer(live, snapshot, query, limit.clone(), bytes_max, is_resp3).await?;
             Ok::<_, Failure>((answer, permit))
         };
         match timeout_at(limit.deadline, attempt).await.map_err(|_| errors::TIMEOUT)? {
-            Err(Failure::Command(error)) if error == errors::out_of_memory(class.bytes_max) => {}
+            Err(Failure::Command(error)) if error == errors::out_of_memory(bytes_max) => {}
             outcome => return outcome,
         }
     }
-    Err(errors::out_of_memory(QUERY_BYTES_MAX).into())
+    Err(errors::out_of_memory(bytes_max).into())
+}
+
+/// Lowers a query's limit on memory to half of what the frontend has left, but not below that of the smallest class.
+pub(crate) fn within_headroom(bytes_max: usize, coordinator: &Coordinator) -> usize {
+    bytes_max.min(coordinator.hub().memory().headroom.left() / 2).max(SMALL_BYTES)
 }
 
 async fn answer(

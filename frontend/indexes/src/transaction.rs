@@ -9,14 +9,14 @@ use tercet_coordinator::{Loading, OpError};
 use tercet_core::transactions::names;
 use tercet_runner::Failure;
 use tercet_runner::program::{Halt, Scope};
-use tercet_search::{QUERY_BYTES_MAX, Query, Request};
+use tercet_search::{Query, Request};
 use tokio::time::{Instant, sleep};
 
 use crate::Command;
 use crate::catalog::Catalog;
 use crate::command::RETRY_AFTER;
 use crate::live::OUTDATED;
-use crate::search::{Limit, key};
+use crate::search::{Limit, key, within_headroom};
 
 impl Command {
     /// Waits, before a transaction begins, until the index of this query is built or `deadline` has passed.
@@ -96,7 +96,8 @@ impl Command {
                 }
             }
             // It needs no admission, since only one transaction at a time holds the database.
-            index.search(query, now, QUERY_BYTES_MAX, &mut || limit.is_reached())
+            let bytes_max = within_headroom(self.indexes.config.memory.query_bytes, &live.coordinator);
+            index.search(query, now, bytes_max, &mut || limit.is_reached())
         })?;
         drop(draft);
         let wanted = Vec::from_iter(found.wanted().iter().cloned().map(key));

@@ -27,7 +27,7 @@ pub(crate) async fn run<S: Send + 'static, T: Send + 'static>(
     match pages::inline(|| work(&mut state)) {
         Ok(output) => Ok((state, output)),
         Err(Interrupt::Damaged(_)) => Err(OpError::Damaged),
-        Err(Interrupt::WouldBlock | Interrupt::Unavailable) => {
+        Err(Interrupt::WouldBlock | Interrupt::Unavailable | Interrupt::OutOfMemory) => {
             let work = move || {
                 let output = work(&mut state);
                 (state, output)

@@ -34,8 +34,6 @@ const PUT_BYTES_ENOUGH: usize = 64 * 1024;
 const DEFERRED_PUTS_ENOUGH: usize = 512;
 /// The size of the held puts, in bytes, at which they are sent if all are deferred.
 const DEFERRED_BYTES_ENOUGH: usize = 128 * 1024;
-/// The maximum size of the requests in one send queue, in bytes. Further requests are refused as busy.
-const BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The maximum number of requests in one send queue. Further requests are refused as busy.
 const LEN_MAX: usize = 262_144;
 
@@ -72,6 +70,8 @@ pub(super) struct SendQueue {
     /// The request id of the last put that was released for sending, until it is answered. New puts are held meanwhile.
     unanswered: Option<u64>,
     bytes: usize,
+    /// The maximum size of the requests, in bytes, if there is one. Further requests are refused as busy.
+    pub(super) bytes_max: Option<usize>,
     /// The due time that [`Self::next`] last gave to the sending task.
     told: Due,
 }
@@ -85,7 +85,8 @@ impl SendQueue {
         now: Instant,
     ) -> Result<(), Full> {
         let weight = request.weight();
-        if self.bytes + weight > BYTES_MAX || self.ready.len() + self.held.len() >= LEN_MAX {
+        let is_full = self.bytes_max.is_some_and(|max| self.bytes + weight > max);
+        if is_full || self.ready.len() + self.held.len() >= LEN_MAX {
             return Err(Full);
         }
         self.bytes += weight;
@@ -366,8 +367,8 @@ mod tests {
             waiting.push(id, get(), false, now).unwrap();
         }
         assert_eq!(waiting.push(0, get(), false, now), Err(Full));
-        let mut waiting = SendQueue::default();
-        waiting.push(0, put(BYTES_MAX / 2), false, now).unwrap();
-        assert_eq!(waiting.push(1, put(BYTES_MAX / 2), false, now), Err(Full));
+        let mut waiting = SendQueue { bytes_max: Some(10_000), ..SendQueue::default() };
+        waiting.push(0, put(5_000), false, now).unwrap();
+        assert_eq!(waiting.push(1, put(5_000), false, now), Err(Full));
     }
 }

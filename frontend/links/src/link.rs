@@ -167,6 +167,11 @@ impl Link {
         })
     }
 
+    /// Limits the size of the requests that wait in each lane, in bytes. Further ones are refused as busy.
+    pub fn limit_queues(&self, bytes_max: usize) {
+        self.lanes.iter().for_each(|lane| lane.limit(bytes_max));
+    }
+
     pub fn id(&self) -> &WorkerId {
         &self.id
     }

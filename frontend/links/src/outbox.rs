@@ -43,8 +43,13 @@ impl Outbox {
     /// Drops all requests, and ends the stream.
     pub(super) fn close(&self) {
         let mut state = self.0.lock();
-        (state.waiting, state.stream) = (SendQueue::default(), state.stream + 1);
+        state.waiting.bytes_max = std::mem::take(&mut state.waiting).bytes_max;
+        state.stream += 1;
         wake(state, MoreRequests::Unlikely);
+    }
+
+    pub(super) fn limit(&self, bytes_max: usize) {
+        self.0.lock().waiting.bytes_max = Some(bytes_max);
     }
 
     /// Begins a stream of the requests that are pushed from here on.

@@ -8,7 +8,7 @@
 //!
 //! These things are bounded: the commands in flight (by the pipeline), the large values of all clients (by
 //! the dispatcher), the replies that wait to be sent ([`Output`]), and the commands of all clients that are
-//! incomplete or wait for room ([`PARTIAL_BYTES_MAX`]). Where a bound is reached, the stage before it stops,
+//! incomplete or wait for room ([`Gateway::is_input_full`]). Where a bound is reached, the stage before it stops,
 //! and in the end TCP slows the client down. Only the last bound ends connections, because an incomplete
 //! command frees its memory only once the rest of it has been read, so waiting would never help.
 //! [`crate::socket`] prevents the deadlock in which a client waits until it can send, while we wait for it to
@@ -26,14 +26,15 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use tercet_commands::{CommandError, Reply};
+use tercet_common::memory::OUT_OF_MEMORY;
 use tercet_runner::Failure;
 use tercet_session::Session;
 use tercet_session::budget::{Reserved, reply_bytes};
 use tercet_session::clients::{Buffers, Registration};
 use tercet_session::dispatch::{Command, Dispatcher};
 use tercet_session::encode::{Slices, encode};
-use tercet_session::gateway::{Gateway, PARTIAL_BYTES_FREE, PARTIAL_BYTES_MAX};
-use tercet_session::intake::{CROWDED_BYTES, Intake};
+use tercet_session::gateway::{Gateway, PARTIAL_BYTES_FREE};
+use tercet_session::intake::Intake;
 use tercet_session::multi::Queue;
 use tercet_session::pipeline::Call;
 use tokio::time::Sleep;
@@ -64,6 +65,12 @@ pub(crate) const TURN_MAX: Duration = Duration::from_millis(1);
 /// How long a connection discards input after it has sent a protocol error and closed its writing
 /// side. Closing at once would reset the connection, and the client might never read the error.
 const LINGER: Duration = Duration::from_secs(1);
+/// The number of further copies that a command may need on its way to the workers. It is read only while the frontend
+/// has memory left for them.
+const INPUT_COPIES: usize = 2;
+/// How long an incomplete command waits for other work to free memory, before it is refused.
+const MEMORY_WAIT_MAX: Duration = Duration::from_secs(5);
+const MEMORY_RETRY: Duration = Duration::from_millis(20);
 
 const TOO_MUCH: &str = "BUSY too many bytes of incomplete commands are held; nothing was done";
 
@@ -120,6 +127,8 @@ pub struct Connection<S> {
     /// [`Gateway::partial_bytes`].
     partial_bytes: usize,
     intake: Intake,
+    /// Since when the connection has not read, because the frontend has no memory for more of its command.
+    short_since: Option<tokio::time::Instant>,
     timer: Option<Pin<Box<Sleep>>>,
     /// How long commands may compute in one poll. It is [`TURN_MAX`], except in tests.
     turn_max: Duration,
@@ -146,6 +155,7 @@ impl<S: Transport> Connection<S> {
             pusher: Pusher::default(),
             partial_bytes: 0,
             intake: Intake::default(),
+            short_since: None,
             timer: None,
             turn_max: TURN_MAX,
             cross_protocol: false,
@@ -452,24 +462,32 @@ impl<S: Transport> Connection<S> {
         let (client, gateway) = (&self.registration.client, &self.dispatcher.gateway);
         let has_time = || match self.input.len() {
             ..READ_BYTES => client.is_paused() || client.is_blocked(),
-            bytes => {
-                bytes < BLOCKED_INPUT_BYTES_MAX
-                    && client.is_blocked()
-                    && gateway.partial_bytes() < CROWDED_BYTES
-            }
+            bytes => bytes < BLOCKED_INPUT_BYTES_MAX && client.is_blocked() && !gateway.is_input_crowded(),
         };
         let has_room = !self.output.is_full() || self.has_follower();
         let wanted = self.input_state == Input::Open && self.long_reply.is_none() && has_room;
+        let short_since = self.short_since.take();
         if !wanted || self.held.is_some() && !has_time() {
             self.intake.stop_waiting();
             return false;
         }
-        if self.exceeds_partial_budget() {
-            self.dispatcher.reject(None, &mut self.moving, CommandError::text(TOO_MUCH));
-            self.close_input(Input::Broken);
-            return true;
+        let queued = self.dispatcher.session.multi.as_ref().map_or(0, Queue::bytes);
+        let own = self.input.len() + self.scanner.held_bytes() + queued;
+        if own > PARTIAL_BYTES_FREE {
+            if gateway.is_input_full(own) {
+                return self.refuse_input(TOO_MUCH);
+            }
+            if !gateway.config.memory.headroom.allows(INPUT_COPIES * own) {
+                let since = short_since.unwrap_or_else(tokio::time::Instant::now);
+                if since.elapsed() >= MEMORY_WAIT_MAX {
+                    return self.refuse_input(OUT_OF_MEMORY);
+                }
+                self.short_since = Some(since);
+                self.intake.stop_waiting();
+                return false;
+            }
         }
-        if self.intake.poll_read(cx, &gateway.passes, gateway.partial_bytes() > CROWDED_BYTES).is_pending() {
+        if self.intake.poll_read(cx, &gateway.passes, gateway.is_input_crowded()).is_pending() {
             return false;
         }
         match read_into(&mut self.stream, &mut self.input, cx) {
@@ -498,6 +516,14 @@ impl<S: Transport> Connection<S> {
                 true
             }
         }
+    }
+
+    /// Drops the client's input to free its memory, and makes `error` the last reply. Returns true, since the input has
+    /// ended.
+    fn refuse_input(&mut self, error: &'static str) -> bool {
+        self.dispatcher.reject(None, &mut self.moving, CommandError::text(error));
+        self.close_input(Input::Broken);
+        true
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
@@ -533,8 +559,9 @@ impl<S: Transport> Connection<S> {
     fn poll_timer(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let paused = self.held.as_ref().and_then(|held| held.retry_at);
         let is_in_line = self.held.as_ref().is_some_and(|held| held.waiting_bytes > 0);
-        let lease = if is_in_line { None } else { self.intake.check_lease() };
-        let deadlines = [paused, lease, self.shut_down];
+        let retry = self.short_since.map(|_| (tokio::time::Instant::now() + MEMORY_RETRY).into_std());
+        let lease = if is_in_line || retry.is_some() { None } else { self.intake.check_lease() };
+        let deadlines = [paused, retry, lease, self.shut_down];
         let Some(next) = deadlines.into_iter().flatten().min() else {
             self.timer = None;
             self.release_memory();
@@ -580,14 +607,6 @@ impl<S: Transport> Connection<S> {
         if partial != before {
             self.dispatcher.gateway.change_partial_bytes(before, partial);
         }
-    }
-
-    /// Returns whether this client must be refused to free memory: the incomplete and queued commands of all
-    /// clients exceed [`PARTIAL_BYTES_MAX`], and this client's own exceed [`PARTIAL_BYTES_FREE`].
-    fn exceeds_partial_budget(&self) -> bool {
-        let queued = self.dispatcher.session.multi.as_ref().map_or(0, Queue::bytes);
-        self.input.len() + self.scanner.held_bytes() + queued > PARTIAL_BYTES_FREE
-            && self.dispatcher.gateway.partial_bytes() > PARTIAL_BYTES_MAX
     }
 }
 

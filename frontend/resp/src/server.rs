@@ -13,7 +13,6 @@ use tercet_config::Config;
 use tercet_coordinator::Coordinator;
 use tercet_os::net::TcpListener;
 use tercet_session::access::PROTECTED;
-use tercet_session::budget::Budget;
 use tercet_session::clients::{KEEPALIVE, Peer};
 use tercet_session::command::table::{CommandTable, TABLE};
 use tercet_session::gateway::Gateway;
@@ -22,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::connection::{Connection, End};
-use super::socket::{READ_AHEAD_BYTES_MAX, Socket};
+use super::socket::{Socket, read_ahead_budget};
 
 /// How long commands in flight may take at shutdown, beyond the request's own time-out.
 const DRAIN_EXTRA: Duration = Duration::from_secs(1);
@@ -56,7 +55,7 @@ pub(super) async fn serve_table(
 ) -> io::Result<()> {
     let port = listener.local_addr()?.port();
     let gateway = Arc::new(Gateway::new(config, coordinator, table, port));
-    let (tasks, read_ahead) = (TaskTracker::new(), Budget::new(READ_AHEAD_BYTES_MAX));
+    let (tasks, read_ahead) = (TaskTracker::new(), read_ahead_budget(&gateway.config.memory));
     let sampler = tokio::spawn(sample(gateway.clone()));
     let accepting = accept(Listener::new(listener, gateway.config.tls.clone()), |stream, peer| {
         if let Err(refusal) = admit(&gateway, &peer) {

@@ -18,17 +18,15 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
+use tercet_common::memory::MemoryLimits;
 use tercet_session::budget::{Budget, Reserved};
-use tercet_session::gateway::{PARTIAL_BYTES_FREE, PARTIAL_BYTES_MAX};
+use tercet_session::gateway::PARTIAL_BYTES_FREE;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
 /// The number of bytes that one read takes from a stream at most.
 pub(crate) const READ_BYTES: usize = 32 * 1024;
-/// The budget for the input that the sockets of one frontend have read ahead. The first
-/// [`PARTIAL_BYTES_FREE`] of each socket do not count.
-pub const READ_AHEAD_BYTES_MAX: usize = PARTIAL_BYTES_MAX;
-/// The last reply of a client that has exceeded [`READ_AHEAD_BYTES_MAX`].
+/// The last reply of a client that has exceeded the [`read_ahead_budget`].
 pub const PIPELINE_TOO_LONG: &str = "BUSY too many commands were sent without reading their replies; \
      this command and all later ones were not run";
 
@@ -53,6 +51,12 @@ const CHUNK_OVERHEAD_BYTES: usize = 2 * size_of::<BytesMut>();
 
 thread_local! {
     static READ_BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_BYTES].into());
+}
+
+/// Creates the budget for the input that the sockets of one frontend have read ahead. The first
+/// [`PARTIAL_BYTES_FREE`] of each socket do not count.
+pub fn read_ahead_budget(limits: &MemoryLimits) -> Budget {
+    Budget::within(limits.read_ahead_bytes, &limits.headroom)
 }
 
 /// The byte stream of one client, on which a connection runs: the client's [`Socket`], or its share of a
@@ -182,8 +186,7 @@ impl Stall {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Socket<S> {
-    /// Wraps a client's stream. All sockets of a frontend must share one `budget` of
-    /// [`READ_AHEAD_BYTES_MAX`] for the input that they read ahead.
+    /// Wraps a client's stream. All sockets of a frontend must share one [`read_ahead_budget`].
     pub fn new(stream: S, budget: Budget) -> Self {
         let backlog = Backlog { chunks: VecDeque::new(), bytes: 0, budget, reserved: Reserved::default() };
         Self { stream, backlog, stall: None, is_logged_in: false, is_refused: false, is_abandoned: false }
@@ -365,7 +368,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_stalled_client_stays_while_it_reads_or_sends_a_mebibyte_each_minute() {
         for (reads, bytes, seconds) in [(true, MIB, 210), (false, MIB, 210), (true, 9, 60), (false, 9, 60)] {
-            let (mut socket, mut client) = connect(&Budget::new(READ_AHEAD_BYTES_MAX));
+            let (mut socket, mut client) = connect(&read_ahead_budget(&MemoryLimits::default()));
             let _client = tokio::spawn(async move {
                 let mut buffer = vec![0; bytes];
                 for _ in 0..3 {
@@ -383,7 +386,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn input_counts_as_progress_also_if_the_connection_reads_it_at_once() {
-        let (mut socket, mut client) = connect(&Budget::new(READ_AHEAD_BYTES_MAX));
+        let (mut socket, mut client) = connect(&read_ahead_budget(&MemoryLimits::default()));
         socket.write_all(&[0; PIPE_BYTES]).await.unwrap();
         let mut buffer = vec![0; MIB];
         for _ in 0..3 {
@@ -411,7 +414,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_client_that_reads_slowly_is_slowed_down_and_never_refused() {
         // With the small budget it waits for room, and with the large one it is held back by the rate.
-        for (budget, pause_ms, held_max) in [(MIB, 1_000, 3 * MIB), (READ_AHEAD_BYTES_MAX, 10, 5 * MIB)] {
+        for (budget, pause_ms, held_max) in [(MIB, 1_000, 3 * MIB), (1_024 * MIB, 10, 5 * MIB)] {
             let (mut socket, client) = connect(&Budget::new(budget));
             let (mut replies, mut commands) = tokio::io::split(client);
             tokio::spawn(async move { while commands.write_all(&[0; PIPE_BYTES]).await.is_ok() {} });

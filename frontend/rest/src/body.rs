@@ -147,7 +147,7 @@ impl HttpBody for Pieces {
 #[cfg(test)]
 mod tests {
     use futures_util::stream;
-    use tercet_session::intake::PASSES;
+    use tercet_common::memory::MemoryLimits;
 
     use super::*;
 
@@ -160,7 +160,7 @@ mod tests {
     }
 
     fn body_permits() -> Arc<Semaphore> {
-        Arc::new(Semaphore::new(PASSES))
+        Arc::new(Semaphore::new(MemoryLimits::default().input_passes))
     }
 
     async fn kind_of(body: Body, bytes_max: usize, time: Duration, budget: &Budget) -> Option<Kind> {

@@ -16,6 +16,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use smallvec::SmallVec;
 use tercet_commands::{Access, Call, CommandError, Part, Reply};
+use tercet_common::memory::{OUT_OF_MEMORY, TRANSACTION_KEY_BYTES};
 use tercet_common::pages::Interrupt;
 use tercet_common::{Databases, Key};
 use tercet_coordinator::transaction::{Commit, Intent, OpenWrites};
@@ -235,6 +236,9 @@ pub(super) async fn execute_after<T: Send + 'static>(
     mut program: Program<T>,
 ) -> Result<Executed<T>, Failure> {
     check_key_count(program.keys.names.len())?;
+    if !coordinator.hub().memory().headroom.allows(program.keys.names.len() * TRANSACTION_KEY_BYTES) {
+        return Err(CommandError::text(OUT_OF_MEMORY).into());
+    }
     let Keys { names, whole, is_blind, only_reads, .. } = &program.keys;
     if (*is_blind || !whole) && !only_reads && names.iter().any(|key| coordinator.waiters().has(key)) {
         // The calls of blocked clients need whole values.
@@ -290,6 +294,7 @@ impl<T: Send + 'static> Execution<T> {
         }
         draft.slow_calls = thread.map(|_| self.coordinator.pools().slow_calls.clone());
         draft.runtime = thread.map(|thread| thread.runtime().clone());
+        draft.headroom = thread.map(|_| self.coordinator.hub().memory().headroom.clone());
         draft.scout = thread.and(self.scout_history).map(Scout::new);
         let scope = Scope::new(draft);
         let output = (self.program.run)(&scope);
@@ -301,7 +306,10 @@ impl<T: Send + 'static> Execution<T> {
             _ if draft.interrupt == Some(Interrupt::WouldBlock) => return Ok(RunResult::NeedsThread(draft)),
             _ if draft.interrupt.is_some() => {
                 draft.deferred.run();
-                return Err(failure(OpError::NotTaken, only_reads));
+                return Err(match draft.interrupt {
+                    Some(Interrupt::OutOfMemory) => CommandError::text(OUT_OF_MEMORY).into(),
+                    _ => failure(OpError::NotTaken, only_reads),
+                });
             }
             _ if !draft.wanted_databases.is_empty() => {
                 self.swaps |= !draft.unsettled().is_empty();

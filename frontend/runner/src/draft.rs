@@ -17,6 +17,7 @@ use tercet_commands::{
     Access, Call, Change, CommandError, Entry, KeyUse, Limits, Notice, Part, Random, Reply, Server, Slot,
     View,
 };
+use tercet_common::memory::Headroom;
 use tercet_common::pages::{self, Interrupt};
 use tercet_common::{DataType, Databases, Key, Row, UnixMillis, Value};
 use tercet_coordinator::pools::Pool;
@@ -69,6 +70,8 @@ pub struct Draft {
     pub(super) runtime: Option<Handle>,
     /// The pool that limits how many slow calls compute at once. It is set together with `runtime`.
     pub(super) slow_calls: Option<Pool>,
+    /// The memory that the frontend has left, which bounds each call. It is set together with `runtime`.
+    pub(super) headroom: Option<Headroom>,
     pub(super) waited: Duration,
     pub(super) notices: Vec<Notice>,
     /// The blocked clients whose calls have run on this draft, each with the reply that it gets after the
@@ -135,6 +138,7 @@ impl Draft {
             wanted_databases: Vec::new(),
             runtime: None,
             slow_calls: None,
+            headroom: None,
             waited: Duration::ZERO,
             notices: Vec::new(),
             served: Vec::new(),
@@ -321,15 +325,17 @@ impl Draft {
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<T, CommandError>,
     ) -> Result<T, CommandError> {
-        let result = match self.interrupt {
-            Some(earlier) => Err(earlier),
-            None if self.runtime.is_some() => pages::blocking(|| work(self)),
-            None => pages::inline(|| work(self)),
+        let result = match (self.interrupt, self.headroom.clone()) {
+            (Some(earlier), _) => Err(earlier),
+            (None, Some(headroom)) => pages::blocking_within(&headroom, || work(self)),
+            (None, None) => pages::inline(|| work(self)),
         };
         result.unwrap_or_else(|reason| {
             match reason {
                 Interrupt::Damaged(_) => self.transaction.suspect_collections(),
-                Interrupt::WouldBlock | Interrupt::Unavailable => self.interrupt = Some(reason),
+                Interrupt::WouldBlock | Interrupt::Unavailable | Interrupt::OutOfMemory => {
+                    self.interrupt = Some(reason)
+                }
             }
             Err(CommandError::text(format!("ERR {reason}")))
         })

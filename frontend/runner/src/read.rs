@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use smallvec::SmallVec;
 use tercet_commands::{Call, CommandError, KeyUse, Part, Reply, Slot, View};
+use tercet_common::memory::OUT_OF_MEMORY;
 use tercet_common::pages::{self, Interrupt};
 use tercet_common::{Row, UnixMillis};
 use tercet_coordinator::{Answer, Coordinator, Found, OpError, ReadLevel};
@@ -124,7 +125,10 @@ async fn on_thread(
     let pools = coordinator.pools();
     let threads = if call.is_slow { &pools.slow_calls } else { &pools.readers }.clone();
     let work = move || {
-        (pages::blocking(|| run(&coordinator, &mut call, &rows, bytes.as_ref(), now)), coordinator, call)
+        let headroom = &coordinator.hub().memory().headroom;
+        let ran =
+            pages::blocking_within(headroom, || run(&coordinator, &mut call, &rows, bytes.as_ref(), now));
+        (ran, coordinator, call)
     };
     match in_pool(&threads, work).await? {
         (Ok(reply), coordinator, call) => conclude(coordinator, call, reply).await,
@@ -132,6 +136,7 @@ async fn on_thread(
             call.keys.iter().for_each(|used| coordinator.engine().suspect(used.key.clone()));
             Err(rows::damaged(error).into())
         }
+        (Err(Interrupt::OutOfMemory), ..) => Err(CommandError::text(OUT_OF_MEMORY).into()),
         (Err(_), ..) => Err(OpError::ReadUnavailable.into()),
     }
 }

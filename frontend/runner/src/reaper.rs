@@ -51,7 +51,7 @@ pub async fn reap(coordinator: &Coordinator, now: UnixMillis) {
         // If the hash lives on, this call reports its new end, as every call does.
         let removed = async { super::start(coordinator, hash::remove_expired_fields(key.clone()))?.await };
         if !matches!(removed.await, Ok(_) | Err(Failure::Op(OpError::OtherShard))) {
-            ending.note(&key, UnixMillis(now.0 + RETRY_MILLIS));
+            ending.note(&key, UnixMillis(now.0 + RETRY_MILLIS), coordinator.hub().memory().table_bytes);
             coordinator.hub().tracking().invalidate(&[key], None);
         }
     });

@@ -23,6 +23,12 @@ pub trait Host: Send {
     /// Returns the reason to stop the script, if there is one. It is called every few microseconds while a
     /// script computes.
     fn interrupted(&mut self) -> Option<Stop>;
+
+    /// Tells the host how many bytes the script holds in Lua, or is about to. Returns the reason to stop the script if
+    /// there is no room for them. Trial runs are too small to be reported.
+    fn holds(&mut self, _bytes: usize) -> Option<Stop> {
+        None
+    }
 }
 
 /// The reason why a script was stopped before its end. Unlike an error, the script cannot catch it.

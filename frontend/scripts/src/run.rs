@@ -17,6 +17,9 @@ use super::sandbox::Limits;
 /// Number of Lua instructions between cancellation checks.
 const INSTRUCTIONS_PER_CHECK: u32 = 2_000;
 const INSTRUCTIONS_PER_CHECK_IN_TRIAL: u32 = 500;
+/// The length from which a text is reported to the host before it is built. Shorter ones are noticed at the next
+/// cancellation check.
+const REPORTED_TEXT_BYTES_MIN: usize = 16 * 1024;
 
 /// The state of one run of a script. It is kept in the app data of the Lua state while the script runs.
 pub(crate) struct Run {
@@ -39,6 +42,11 @@ impl Run {
         let (started, functions) = (Instant::now(), Some(Vec::new()));
         Self { host, resp: 2, random, json, started, stopped: None, limits, functions }
     }
+
+    /// Reports the run's memory to the host, and returns the reason to stop if there is no room for it.
+    fn report(&self, bytes: usize) -> Option<Stop> {
+        if self.limits.is_trial { None } else { self.host.lock().holds(bytes) }
+    }
 }
 
 /// Calls `f` with the state of the current run, and fails if no script is running. `f` must not call Lua
@@ -52,11 +60,18 @@ pub(crate) fn with_run<R>(lua: &Lua, f: impl FnOnce(&mut Run) -> R) -> Result<R,
 /// builds a text, because Lua counts the text's memory only when it is finished.
 pub(crate) fn check_text(lua: &Lua, len: usize) -> Result<(), Raise> {
     let max = with_run(lua, |run| run.limits.memory_bytes_max)?;
-    if len <= max {
-        return Ok(());
+    if len > max {
+        void_trial(lua);
+        return Err(Raise::text("resulting string too large"));
     }
-    void_trial(lua);
-    Err(Raise::text("resulting string too large"))
+    // The text exists twice while it is copied into Lua.
+    if len >= REPORTED_TEXT_BYTES_MIN
+        && let Some(why) = with_run(lua, |run| run.report(lua.used_memory() + 2 * len))?
+    {
+        stop(lua, why)?;
+        return Err(Raise::text("the script was stopped"));
+    }
+    Ok(())
 }
 
 /// Marks a trial run as [`Stop::TrialExceeded`], so that its result is discarded and the script runs again in an
@@ -87,7 +102,7 @@ pub(crate) fn check(lua: &Lua) -> mlua::Result<()> {
     let is_stopped = lua.app_data_mut::<Run>().is_some_and(|mut run| {
         if run.stopped.is_none() {
             let stopped = run.host.lock().interrupted();
-            run.stopped = stopped;
+            run.stopped = stopped.or_else(|| run.report(lua.used_memory()));
         }
         run.stopped.is_some()
     });

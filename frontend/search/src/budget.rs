@@ -9,8 +9,6 @@ use crate::errors::{TIMEOUT, out_of_memory};
 pub(crate) const STEPS_PER_CHECK: usize = 2048;
 /// The number of scanned or copied bytes that count as one step of a query's budget.
 const BYTES_PER_STEP: usize = 64;
-/// The maximum number of bytes that one query may allocate for sets of documents, rows and its reply.
-pub const QUERY_BYTES_MAX: usize = if cfg!(test) { 1 << 24 } else { 1 << 30 };
 
 /// Counts the work and the memory of one query, and fails the query when it is cancelled or needs too much
 /// memory.

@@ -29,6 +29,12 @@ const BYTES_PER_RECORD: usize = 4;
 /// The maximum size of all fields of one document together, in bytes. Many fields may name the same value, so
 /// the limit on a value does not bound them.
 const DOCUMENT_BYTES_MAX: usize = if cfg!(test) { 1 << 18 } else { 1 << 26 };
+/// The least memory that a term takes in an index, in bytes.
+pub(crate) const TERM_BYTES: usize = 160;
+
+/// The error for a document whose terms alone would make an index too large.
+#[derive(Debug)]
+pub struct TooLarge;
 
 /// The indexable contents of one key's value, ready to be inserted into an index with the definition that
 /// extracted them.
@@ -118,6 +124,32 @@ impl Definition {
         expires_at: Option<UnixMillis>,
         now: UnixMillis,
     ) -> Option<Document> {
+        self.extract(key, value, expires_at, now, &Cell::new(usize::MAX))
+    }
+
+    /// Extracts a document like [`Self::document`], but stops once it is clear that an index of nothing but this
+    /// document would exceed `index_bytes_max`. The extraction itself stays within about that much memory.
+    pub fn document_within(
+        &self,
+        key: &[u8],
+        value: &Value,
+        expires_at: Option<UnixMillis>,
+        now: UnixMillis,
+        index_bytes_max: usize,
+    ) -> Result<Option<Document>, TooLarge> {
+        let index_room = Cell::new(index_bytes_max);
+        let document = self.extract(key, value, expires_at, now, &index_room);
+        if index_room.get() == 0 { Err(TooLarge) } else { Ok(document) }
+    }
+
+    fn extract(
+        &self,
+        key: &[u8],
+        value: &Value,
+        expires_at: Option<UnixMillis>,
+        now: UnixMillis,
+        index_room: &Cell<usize>,
+    ) -> Option<Document> {
         let schema = &*self.0;
         let bytes_left = &Cell::new(DOCUMENT_BYTES_MAX);
         let membership = match &schema.filter {
@@ -127,7 +159,7 @@ impl Definition {
         if membership.as_ref().is_some_and(|it| it.is_excluded && it.reversals.is_empty()) {
             return None;
         }
-        let extract = |field| Extractor { schema, field, bytes_left }.extract(value, now);
+        let extract = |field| Extractor { schema, field, bytes_left, index_room }.extract(value, now);
         let mut fields: Vec<_> = schema.fields.iter().map(extract).collect::<Option<_>>()?;
         // A document that is too large for the filter counts as an indexing failure.
         let membership = membership.unwrap_or_else(|| {
@@ -159,6 +191,8 @@ struct Extractor<'a> {
     field: &'a Field,
     /// The number of bytes that the document may still take, out of [`DOCUMENT_BYTES_MAX`].
     bytes_left: &'a Cell<usize>,
+    /// The number of bytes that the document's further terms may take in an index. At 0, they are left out.
+    index_room: &'a Cell<usize>,
 }
 
 impl Extractor<'_> {
@@ -250,7 +284,7 @@ impl Extractor<'_> {
         if !self.field.is_searchable {
             return Terms::default();
         }
-        let mut counter = Counter::for_bytes(values.iter().map(|value| value.len()).sum());
+        let mut counter = Counter::for_bytes(values.iter().map(|value| value.len()).sum(), self.index_room);
         for &value in values {
             if let Kind::Tag { separator, is_case_sensitive } = self.field.kind {
                 let tags = value.split(|byte| Some(*byte) == separator).map(<[u8]>::trim_ascii);
@@ -276,18 +310,24 @@ impl Extractor<'_> {
 struct Counter<'a> {
     terms: Terms,
     places: HashMap<Cow<'a, [u8]>, u32>,
+    index_room: &'a Cell<usize>,
 }
 
 impl<'a> Counter<'a> {
-    fn for_bytes(len: usize) -> Self {
+    fn for_bytes(len: usize, index_room: &'a Cell<usize>) -> Self {
         let guess = (len / 4).min(256);
         let terms = Terms { distinct: Vec::with_capacity(guess), sequence: Vec::with_capacity(guess) };
-        Self { terms, places: HashMap::with_capacity(guess) }
+        Self { terms, places: HashMap::with_capacity(guess), index_room }
     }
 
     fn push(&mut self, term: Cow<'a, [u8]>) {
-        let Terms { distinct, sequence } = &mut self.terms;
+        let (Terms { distinct, sequence }, room) = (&mut self.terms, self.index_room);
+        room.set(room.get().saturating_sub(size_of::<u32>()));
+        if room.get() == 0 {
+            return;
+        }
         let place = *self.places.entry(term).or_insert_with_key(|term| {
+            room.set(room.get().saturating_sub(TERM_BYTES));
             distinct.push((Name::new(term), 0));
             distinct.len() as u32 - 1
         });

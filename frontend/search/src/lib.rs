@@ -33,9 +33,8 @@ mod tests;
 mod text;
 mod words;
 
-pub use self::budget::QUERY_BYTES_MAX;
 pub use self::definition::{Addition, Definition};
-pub use self::document::Document;
+pub use self::document::{Document, TooLarge};
 pub use self::index::{Index, Status, VectorFieldUpdate};
 pub use self::pipeline::{Answer, Cursor, Found, Timed};
 pub use self::request::{Query, Request};

@@ -12,6 +12,8 @@ use crate::{Answer, Cursor, Definition, Index, Query, Request, Result, Status};
 
 /// The id that the test server gives to its cursor. It keeps only one cursor at a time.
 const CURSOR: u64 = 7;
+/// The maximum number of bytes that one query may allocate for sets of documents, rows and its reply.
+const QUERY_BYTES_MAX: usize = if cfg!(test) { 1 << 24 } else { 1 << 30 };
 
 /// A test server that runs data commands on keys in memory, and search commands on the index that was created
 /// last.
@@ -91,7 +93,7 @@ impl Server {
     fn search(&mut self, index: &Index, query: &Query) -> Result<Reply> {
         let mut checks = 0..self.checks_max.unwrap_or(usize::MAX);
         let mut stop = || checks.next().is_none();
-        let mut found = index.search(query, self.store.now, crate::QUERY_BYTES_MAX, &mut stop)?;
+        let mut found = index.search(query, self.store.now, QUERY_BYTES_MAX, &mut stop)?;
         self.keys_read = found.wanted().len();
         // Twice, as after an interruption.
         for at in (0..self.keys_read).chain(0..self.keys_read) {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tercet_commands::Reply;
+use tercet_common::memory::Headroom;
 use tercet_coordinator::{Busy, OpError};
 
 /// The approximate number of elements that are sampled to estimate the size of a longer array in a reply.
@@ -14,6 +15,8 @@ const SAMPLE_LEN: usize = 4096;
 pub struct Budget {
     used: Arc<AtomicUsize>,
     pub(super) max: usize,
+    /// For a budget of bytes, the memory that the frontend has left. No share grows beyond what that allows.
+    headroom: Option<Headroom>,
 }
 
 /// A share of one [`Budget`], which is given back when this is dropped.
@@ -25,7 +28,12 @@ pub struct Reserved {
 
 impl Budget {
     pub fn new(max: usize) -> Self {
-        Self { used: Arc::default(), max }
+        Self { used: Arc::default(), max, headroom: None }
+    }
+
+    /// Creates a budget of `max` bytes, whose shares also need `headroom`.
+    pub fn within(max: usize, headroom: &Headroom) -> Self {
+        Self { headroom: Some(headroom.clone()), ..Self::new(max) }
     }
 
     pub(super) fn used(&self) -> usize {
@@ -49,7 +57,7 @@ impl Budget {
     /// most half of the budget.
     pub fn charge(&self, amount: usize) -> Reserved {
         let mut reserved = Reserved::default();
-        reserved.grow_to(self, amount.min(self.max / 2), usize::MAX);
+        reserved.count(self, amount.min(self.max / 2), usize::MAX);
         reserved
     }
 }
@@ -66,8 +74,15 @@ impl Reserved {
     }
 
     /// Grows this reservation to at least `amount`, and returns `true`. Returns `false` without a
-    /// change if the budget's total use would then exceed `limit`.
+    /// change if the budget's total use would then exceed `limit`, or the frontend has too little memory left.
     pub(super) fn grow_to(&mut self, budget: &Budget, amount: usize, limit: usize) -> bool {
+        amount <= self.amount
+            || budget.headroom.as_ref().is_none_or(|headroom| headroom.allows(amount))
+                && self.count(budget, amount, limit)
+    }
+
+    /// Grows this reservation like [`Self::grow_to`], however much memory is left.
+    fn count(&mut self, budget: &Budget, amount: usize, limit: usize) -> bool {
         let more @ 1.. = amount.saturating_sub(self.amount) else { return true };
         let grow = |used: usize| used.checked_add(more).filter(|used| *used <= limit);
         let used = self.used.get_or_insert_with(|| budget.used.clone());

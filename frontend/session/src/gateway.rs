@@ -38,12 +38,8 @@ pub const REDIS_VERSION: &str = "7.2.4";
 /// How old the cluster's state in INFO may be.
 const STATUS_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// The limit, in bytes, on the commands of all clients that are incomplete or wait for room. Above
-/// it, clients with more than [`PARTIAL_BYTES_FREE`] of them are disconnected, and no command may
-/// wait for room.
-pub const PARTIAL_BYTES_MAX: usize = 1024 * 1024 * 1024;
-/// The size, in bytes, up to which a client's incomplete command is accepted even if [`PARTIAL_BYTES_MAX`] is
-/// exceeded.
+/// The size, in bytes, up to which a client's incomplete command is accepted even if
+/// [the input is full](Gateway::is_input_full).
 pub const PARTIAL_BYTES_FREE: usize = 1024 * 1024;
 
 /// A command of several values (MSET) may be this many times as long as the longest value, and at
@@ -107,6 +103,7 @@ impl Gateway {
         table: &'static CommandTable,
         port: u16,
     ) -> Self {
+        coordinator.hub().limit_memory(&config.memory);
         if coordinator.shards().is_some() {
             coordinator.hub().channels().expect_arrivals();
         }
@@ -117,18 +114,19 @@ impl Gateway {
         });
         Self {
             users: Arc::new(Users::new(&config, coordinator.clone())),
-            scripting: Scripting::new(&coordinator),
+            scripting: Scripting::new(&coordinator, &config.memory),
             saving: Saving::new(config.snapshot_dir.as_deref().filter(|_| coordinator.shards().is_none())),
             clients: Arc::new(Clients::new(coordinator.hub().clone())),
             indexes: Indexes::new(config.clone(), coordinator.clone()),
             source: Source::new(coordinator.clone(), config.follower_backlog_bytes),
             site: Site::new(coordinator.clone()),
             admission: Admission::new(),
-            memory: Budget::new(config.operation_bytes_max),
+            memory: Budget::within(config.operation_bytes_max, &config.memory.headroom),
             operations: Budget::new(config.operations_max),
             clients_max: config.clients_max.into(),
             idle_seconds_max: AtomicU64::new(0),
             parameters: Mutex::default(),
+            passes: Arc::new(tokio::sync::Semaphore::new(config.memory.input_passes)),
             config,
             coordinator,
             table,
@@ -148,7 +146,6 @@ impl Gateway {
             status: Mutex::default(),
             draining: AtomicBool::new(false),
             partial_bytes: AtomicUsize::new(0),
-            passes: Arc::new(tokio::sync::Semaphore::new(super::intake::PASSES)),
             http_warned_at: AtomicI64::new(0),
         }
     }
@@ -217,6 +214,20 @@ impl Gateway {
     /// Bytes of incomplete commands, of all clients.
     pub fn partial_bytes(&self) -> usize {
         self.partial_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Whether the incomplete and waiting commands of all clients have reached their limit, for a client that holds
+    /// `own` bytes of them. If so, it is disconnected if that is more than [`PARTIAL_BYTES_FREE`], and its command may
+    /// not wait for room. One command of its own does not count, so that a command may be larger than the limit.
+    pub fn is_input_full(&self, own: usize) -> bool {
+        self.partial_bytes().saturating_sub(own.min(self.command_bytes_max()))
+            >= self.config.memory.input_bytes
+    }
+
+    /// Whether incomplete and waiting commands take so much memory that a client needs a [pass](super::intake) to read
+    /// a large one.
+    pub fn is_input_crowded(&self) -> bool {
+        self.partial_bytes() > self.config.memory.input_bytes / 8
     }
 
     /// Updates the total of [`Self::partial_bytes`] for one client, whose incomplete commands took

@@ -53,12 +53,14 @@ pub(super) fn check_indexes(gateway: &Gateway, entry: &Entry, words: &[Bytes]) -
 }
 
 impl Session {
-    /// Whether a command has to wait for the indexes to catch up. Fails if they have no room for it.
+    /// Whether a command has to wait for the indexes to catch up. Fails if they have no room for it. `in_flight` is
+    /// the size of the client's unanswered commands, which the indexes may not have heard of yet.
     pub(super) fn waits_for_indexes(
         &mut self,
         gateway: &Gateway,
         entry: &Entry,
         words: &[Bytes],
+        in_flight: usize,
     ) -> Result<bool, CommandError> {
         if self.database() != Database::ZERO {
             return Ok(false);
@@ -66,7 +68,7 @@ impl Session {
         let checked = commands_of(self, entry, words)
             .try_for_each(|(entry, words)| check_indexes(gateway, entry, words));
         checked.map_err(|error| self.refuse(&words[0], error))?;
-        Ok(gateway.hub().changes().is_an_index_behind()
+        Ok(gateway.indexes.are_behind(in_flight)
             && !self.queues(entry)
             && commands_of(self, entry, words).any(|(entry, words)| writes_indexed(gateway, entry, words)))
     }

@@ -11,14 +11,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::PollSemaphore;
 
-/// The total size, in bytes, of all clients' incomplete and waiting commands above which a RESP client needs a pass
-/// to read a large command.
-pub const CROWDED_BYTES: usize = 128 * 1024 * 1024;
 /// The number of bytes of a command that a client may always read, without one of the passes for large commands.
 pub const FREE_BYTES: usize = 64 * 1024;
-/// The number of clients that may read large commands at once while memory is short. With the
-/// default limit of 256 MiB for a command, these stay below [`super::gateway::PARTIAL_BYTES_MAX`].
-pub const PASSES: usize = 3;
 /// The time after which a client that sends slowly loses its pass for reading a large command, so that it cannot
 /// keep the others out.
 pub const LEASE: Duration = Duration::from_secs(1);

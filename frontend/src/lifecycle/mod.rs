@@ -47,7 +47,7 @@ use tercet_config::Config;
 use tercet_coordinator::shards::Shards;
 use tercet_proto::frontends::{Placement, Report};
 use tercet_resp::server::drain_timeout;
-use tercet_resp::socket::READ_AHEAD_BYTES_MAX;
+use tercet_resp::socket::read_ahead_budget;
 use tercet_session::budget::Budget;
 use tercet_session::replies::Replies;
 use tokio::sync::{Notify, mpsc, watch};
@@ -123,6 +123,7 @@ impl Shared {
     /// It must be called on the command threads' runtime.
     pub(crate) fn new(config: Arc<Config>) -> (Arc<Self>, mpsc::Receiver<Report>) {
         let (heard, reports) = mpsc::channel(REPORTS_MAX);
+        let read_ahead = read_ahead_budget(&config.memory);
         let shared = Self {
             config,
             commands: CommandThreads::current(),
@@ -135,7 +136,7 @@ impl Shared {
             closing: CancellationToken::new(),
             changed: Notify::new(),
             ending: TaskTracker::new(),
-            read_ahead: Budget::new(READ_AHEAD_BYTES_MAX),
+            read_ahead,
         };
         (Arc::new(shared), reports)
     }

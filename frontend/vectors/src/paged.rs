@@ -5,6 +5,7 @@ use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
 use prefetch_index::prefetch_index;
+use tercet_common::cache::allocated;
 
 const FANOUT: usize = 64;
 
@@ -37,7 +38,7 @@ impl<T: Clone> PagedMap<T> {
 
     /// Returns the size of the map's leaves in bytes, without the heap memory that their entries point to.
     pub fn memory(&self) -> usize {
-        self.leaves * size_of::<[Option<T>; FANOUT]>()
+        self.leaves * allocated(2 * size_of::<usize>() + size_of::<[Option<T>; FANOUT]>())
     }
 
     pub fn get(&self, key: u32) -> Option<&T> {

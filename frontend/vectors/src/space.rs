@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use multiversion::multiversion;
+use tercet_common::cache::allocated;
 
 use crate::element::Element;
 use crate::kernels::{Term, compare, compare_all};
@@ -154,7 +155,7 @@ impl Space {
 
     /// Returns the heap size in bytes of any vector of this space, as [`Vector::memory`] reports it.
     pub(crate) fn vector_memory(&self) -> usize {
-        self.blob_len() + COUNTER_BYTES
+        allocated(self.blob_len()) + COUNTER_BYTES
     }
 }
 
@@ -165,7 +166,7 @@ impl Vector {
 
     /// Returns the number of bytes that the vector takes on the heap.
     pub fn memory(&self) -> usize {
-        self.bytes.len() + COUNTER_BYTES
+        allocated(self.bytes.len()) + COUNTER_BYTES
     }
 }
 

@@ -17,9 +17,8 @@ use tokio::sync::Notify;
 
 /// The most requests of one stream that may be unanswered. Further ones are answered BUSY.
 pub(crate) const UNANSWERED_MAX: usize = 32_768;
-/// Limits on the answers queued for a slow stream. Above them its requests are not read.
+/// The most answers that are queued for a slow stream. Above that its requests are not read.
 const BACKLOG_LEN_MAX: usize = UNANSWERED_MAX;
-const BACKLOG_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The assumed size, in bytes, of a reply without a row.
 const REPLY_WEIGHT: usize = 64;
 /// The assumed size of an entry in a digest, a journal or peer progress.
@@ -33,6 +32,8 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(100);
 struct State {
     ready: VecDeque<(u64, ReplicaReply)>,
     bytes: usize,
+    /// The value of `bytes` above which the stream's requests are not read.
+    bytes_max: usize,
     /// The number of received requests whose answers have not been sent.
     unanswered: usize,
     /// Whether the stream has stopped receiving requests.
@@ -42,11 +43,10 @@ struct State {
 
 impl State {
     fn is_full(&self) -> bool {
-        self.bytes > BACKLOG_BYTES_MAX || self.ready.len() > BACKLOG_LEN_MAX
+        self.bytes > self.bytes_max || self.ready.len() > BACKLOG_LEN_MAX
     }
 }
 
-#[derive(Default)]
 pub(crate) struct ReplyQueue {
     state: Mutex<State>,
     /// Wakes the task that sends the stream's answers, when there is something to send.
@@ -58,6 +58,11 @@ pub(crate) struct ReplyQueue {
 }
 
 impl ReplyQueue {
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        let (ready, capacity, asked) = Default::default();
+        Self { state: Mutex::new(State { bytes_max, ..State::default() }), ready, capacity, asked }
+    }
+
     /// Counts newly received requests as unanswered, and returns how many of them fit within [`UNANSWERED_MAX`]. The
     /// caller must answer the others too, as busy.
     pub(crate) fn expect(&self, requests: usize) -> usize {
@@ -167,6 +172,8 @@ mod tests {
 
     use super::*;
 
+    const BACKLOG_BYTES_MAX: usize = 64 * 1024 * 1024;
+
     fn large(bytes: usize) -> ReplicaReply {
         let row = Row {
             key: Key::new(Database::ZERO, "k").unwrap(),
@@ -190,7 +197,7 @@ mod tests {
 
     #[test]
     fn a_batch_takes_all_ready_replies_within_its_limits() {
-        let queue = ReplyQueue::default();
+        let queue = ReplyQueue::new(BACKLOG_BYTES_MAX);
         let n = BATCH_LEN_MAX + 3;
         assert_eq!(queue.expect(n + 3), n + 3);
         assert_eq!(next(&queue), None);
@@ -204,7 +211,7 @@ mod tests {
 
     #[test]
     fn a_finished_stream_ends_only_when_all_is_answered() {
-        let queue = ReplyQueue::default();
+        let queue = ReplyQueue::new(BACKLOG_BYTES_MAX);
         queue.expect(1);
         queue.finish();
         assert_eq!(next(&queue), None);
@@ -215,7 +222,7 @@ mod tests {
 
     #[test]
     fn unanswered_requests_of_a_stream_are_limited() {
-        let queue = ReplyQueue::default();
+        let queue = ReplyQueue::new(BACKLOG_BYTES_MAX);
         assert_eq!(queue.expect(UNANSWERED_MAX - 1), UNANSWERED_MAX - 1);
         assert_eq!(queue.expect(3), 1);
         assert_eq!(queue.expect(1), 0);
@@ -225,7 +232,7 @@ mod tests {
     /// without end.
     #[test]
     fn refusals_that_nobody_takes_fill_the_queue_too() {
-        let queue = ReplyQueue::default();
+        let queue = ReplyQueue::new(BACKLOG_BYTES_MAX);
         let n = BACKLOG_LEN_MAX + 1;
         queue.expect(n);
         queue.push((0..n as u64).map(|id| (id, ReplicaReply::Unknown)));
@@ -236,7 +243,7 @@ mod tests {
 
     #[test]
     fn a_slow_stream_is_not_read_from_until_its_answers_have_left() {
-        let queue = ReplyQueue::default();
+        let queue = ReplyQueue::new(BACKLOG_BYTES_MAX);
         queue.expect(2);
         queue.push([(1, large(BACKLOG_BYTES_MAX)), (2, large(10))].into_iter());
         assert_eq!(queue.wait_for_capacity().now_or_never(), None);

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use tercet_common::memory::MemoryLimits;
 use tercet_common::{Database, Key, ListedKey, PartitionId, Partitions, Row};
 
 use super::{SnapshotError, media_types};
@@ -14,9 +15,6 @@ use crate::RowId;
 use crate::api::data_of;
 use crate::databases::numbering::Numbering;
 
-/// The most memory, in bytes, for a snapshot's saved versions and overwritten keys. A snapshot that needs
-/// more is aborted.
-const BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// The size in bytes of the parts in which a snapshot reads a larger value. A saved value that lies in pages
 /// therefore counts for no more memory than this.
 pub const PART_BYTES: usize = 4 * 1024 * 1024;
@@ -66,10 +64,12 @@ pub(super) struct Ledger {
     /// The versions that overwritten keys had at the snapshot's moment, until the next page takes them.
     saved: Vec<Arc<Row>>,
     saved_bytes: usize,
+    /// The limits on the saved versions and overwritten keys. A snapshot that needs more memory is aborted.
+    memory: MemoryLimits,
 }
 
 impl Ledger {
-    pub(super) fn new(partitions: Vec<Partitions>) -> Self {
+    pub(super) fn new(partitions: Vec<Partitions>, memory: MemoryLimits) -> Self {
         let unread = Ok(Some(start_of(Database::ZERO)));
         Self {
             partitions,
@@ -79,6 +79,7 @@ impl Ledger {
             overwritten: BTreeSet::new(),
             saved: Vec::new(),
             saved_bytes: 0,
+            memory,
         }
     }
 
@@ -117,7 +118,8 @@ impl Ledger {
             self.saved_bytes += if row.content.is_paged() { weight.min(PART_BYTES) } else { weight };
             self.saved.push(Arc::new(Row { key: key.clone(), ..row.clone() }.detached()));
         }
-        if self.saved_bytes + self.overwritten.len() * PLACE_BYTES > BYTES_MAX {
+        let bytes = self.saved_bytes + self.overwritten.len() * PLACE_BYTES;
+        if bytes > self.memory.kept_writes_bytes || !self.memory.headroom.allows(bytes) {
             self.abort("clients overwrote more than it has memory for");
         }
     }
@@ -134,7 +136,8 @@ impl Ledger {
     }
 
     pub(super) fn abort(&mut self, reason: &'static str) {
-        *self = Self { unread: Err(SnapshotError::Gone(reason)), ..Self::new(Vec::new()) };
+        *self =
+            Self { unread: Err(SnapshotError::Gone(reason)), ..Self::new(Vec::new(), self.memory.clone()) };
     }
 
     /// Makes the snapshot's next page from the live `rows` before `next`, which were read since the last

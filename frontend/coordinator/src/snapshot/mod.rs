@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
+use tercet_common::memory::MemoryLimits;
 use tercet_common::{Partitions, UnixMillis};
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -116,11 +117,12 @@ impl Snapshots {
         &self,
         scope: Scope,
         fence: Option<Fence>,
+        memory: &MemoryLimits,
         at_cut: impl FnOnce() -> Numbering,
     ) -> Result<(String, UnixMillis), SnapshotError> {
         let snapshot = Arc::new(Snapshot {
             id: format!("{:032x}", rand::random::<u128>()),
-            ledger: Mutex::new(Ledger::new(scope.partitions())),
+            ledger: Mutex::new(Ledger::new(scope.partitions(), memory.clone())),
             scope,
             cutting: RwLock::default(),
             fence: fence.into(),

@@ -33,7 +33,10 @@ impl Coordinator {
             shards.enter_own().await?;
         }
         let scope = self.scope();
-        let (id, moment) = self.snapshots().begin(scope.clone(), None, || self.listing_numbering()).await?;
+        let (id, moment) = self
+            .snapshots()
+            .begin(scope.clone(), None, self.hub().memory(), || self.listing_numbering())
+            .await?;
         Ok((id, moment, scope.partitions()))
     }
 
@@ -44,7 +47,11 @@ impl Coordinator {
             at_cut();
             self.numbering()
         };
-        Ok(self.snapshots().begin(self.scope(), Some(self.fence().await?), at_cut).await?.0)
+        Ok(self
+            .snapshots()
+            .begin(self.scope(), Some(self.fence().await?), self.hub().memory(), at_cut)
+            .await?
+            .0)
     }
 
     /// Repeats [`live_rows`] until the snapshot's fence has held throughout.

@@ -89,10 +89,11 @@ fn earlier() -> super::Scope {
 #[tokio::test]
 async fn a_snapshot_waits_for_writes_in_flight_before_and_after_its_cut() {
     let snapshots = Snapshots::default();
-    let (other, _) = snapshots.begin(earlier(), None, Default::default).await.unwrap();
+    let (other, _) = snapshots.begin(earlier(), None, &Default::default(), Default::default).await.unwrap();
     let first = snapshots.ticket();
     snapshots.end(&other);
-    let mut begin = pin!(snapshots.begin(earlier(), None, Default::default));
+    let memory = MemoryLimits::default();
+    let mut begin = pin!(snapshots.begin(earlier(), None, &memory, Default::default));
     assert!(poll!(&mut begin).is_pending());
     let second = snapshots.ticket();
     assert!(!second.snapshots()[0].ledger.lock().is_cut());
@@ -133,7 +134,7 @@ async fn a_failed_transaction_before_the_cut_or_a_takeover_aborts_the_snapshot()
     drop(older_write);
     for begun in [
         begin.await.map(|(id, moment, _)| (id, moment)),
-        coordinator.snapshots().begin(earlier(), None, Default::default).await,
+        coordinator.snapshots().begin(earlier(), None, &Default::default(), Default::default).await,
     ] {
         assert!(matches!(coordinator.snapshot_page(&begun.unwrap().0, 0).await, Err(SnapshotError::Gone(_))));
     }

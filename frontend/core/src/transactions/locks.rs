@@ -67,6 +67,7 @@ impl Transaction {
             keys,
             optional: None,
             need,
+            loaded_bytes: 0,
             wall: None,
             expired,
             expiries: SeenExpiries::default(),
@@ -335,13 +336,31 @@ impl Transactions {
         entry.work_ended(row.is_err().then_some(LoadFailure::NotLoaded), self.now);
         self.due.push_back(at);
         match (row, entry.first_in_queue()) {
-            (Ok(row), _) => entry.version = Version::Loaded(row),
+            (Ok(row), first) => {
+                let bytes = row.as_ref().map_or(0, |row| row.content.inline_data().len());
+                entry.version = Version::Loaded(row);
+                if let Some(id) = first {
+                    self.count_loaded(cores, id, bytes);
+                }
+            }
             (Err(CommitError::Failed(error)), Some(id)) => {
                 // Loading may put the same content again, which changes nothing for the client.
                 let error = if error == OpError::Uncertain { OpError::NotTaken } else { error };
                 self.finish(cores, id, Err(error.into()));
             }
             (Err(_), _) => {}
+        }
+    }
+
+    /// Counts a value that was loaded for a transaction, and ends the transaction if its values outgrow the memory.
+    /// The first value is always allowed, so that whatever was stored can be read.
+    fn count_loaded(&mut self, cores: &mut impl Cores, id: TransactionId, bytes: usize) {
+        if let Some(Transaction { phase: Phase::Locking { .. }, loaded_bytes, .. }) = self.open.get_mut(&id) {
+            let earlier = *loaded_bytes;
+            *loaded_bytes += bytes;
+            if !cores.has_memory_for(earlier) {
+                self.finish(cores, id, Err(OpError::Busy(Busy::Memory).into()));
+            }
         }
     }
 

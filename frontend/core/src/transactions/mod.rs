@@ -91,6 +91,11 @@ pub trait Cores {
     fn at_one_moment<T>(&mut self, look: impl FnOnce(&mut Self) -> T) -> T {
         look(self)
     }
+
+    /// Whether a transaction that has loaded this many bytes of values may load more.
+    fn has_memory_for(&self, _loaded_bytes: usize) -> bool {
+        true
+    }
 }
 
 impl Cores for Core {
@@ -214,6 +219,8 @@ struct Transaction {
     /// See [`Lock::optional`]. Empty once it has begun to run.
     optional: Option<Vec<Key>>,
     need: Need,
+    /// The size of the values that were read from the workers for it, in bytes.
+    loaded_bytes: usize,
     /// The time by which it judges expiry, fixed when it begins to run.
     wall: Option<UnixMillis>,
     /// Keys that it was shown as absent because they had expired.

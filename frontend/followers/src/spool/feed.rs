@@ -330,6 +330,7 @@ impl<'a> Feed<'a> {
     async fn send_changes(&mut self, mut page: Option<Page>) -> Result<(), End> {
         // A command may hold four values, and a frame has other steps too.
         let bytes_max = 3 * self.own.coordinator().value_bytes_max().max(CHUNK_BYTES);
+        let bytes_max = bytes_max.min(self.own.coordinator().hub().memory().site_frame_bytes);
         loop {
             let changes = self.reading.next(&self.link.spool, self.end.frame, bytes_max).await?;
             let Some((key, redo)) = changes.first() else { break };

@@ -12,9 +12,6 @@ use std::sync::{Arc, OnceLock};
 use super::documents::Image;
 use super::event::{Event, WriteOutcome};
 
-/// The most bytes of consumed events that are kept for undo logs. An undo log that needs more loses its history.
-const HISTORY_WEIGHT_MAX: usize = 1024 * 1024 * 1024;
-
 /// A place between two events of a reader: the number of those before it.
 pub type Position = u64;
 
@@ -65,9 +62,15 @@ pub(super) struct Log {
     history_weight: usize,
     /// The total weight, in bytes, of the entries that are not consumed yet.
     pub(super) backlog_weight: usize,
+    /// The highest `history_weight`. An undo log that needs more loses its history.
+    pub(super) weight_max: usize,
 }
 
 impl Log {
+    pub(super) fn new(weight_max: usize) -> Self {
+        Self { weight_max, ..Self::default() }
+    }
+
     pub(super) fn end(&self) -> Position {
         self.first + self.entries.len() as u64
     }
@@ -128,7 +131,7 @@ impl Log {
     fn trim(&mut self) -> Vec<Arc<Entry>> {
         let mut trimmed = Vec::new();
         while self.first < self.consumed
-            && (!self.pins.contains_key(&self.first) || self.history_weight > HISTORY_WEIGHT_MAX)
+            && (!self.pins.contains_key(&self.first) || self.history_weight > self.weight_max)
             && let Some(entry) = self.entries.pop_front()
         {
             self.first += 1;
@@ -145,9 +148,9 @@ mod tests {
 
     #[test]
     fn history_is_kept_while_an_undo_log_needs_it_and_it_fits() {
-        let mut log = Log::default();
+        let mut log = Log::new(1_000);
         let write = |log: &mut Log| {
-            let (weight, outcome) = (HISTORY_WEIGHT_MAX / 2 + 1, WriteOutcome::Durable.into());
+            let (weight, outcome) = (501, WriteOutcome::Durable.into());
             log.push(Arc::new(Entry { weight, outcome, ..Entry::new(Event::Write(Vec::new())) }));
             log.consume(log.end());
         };

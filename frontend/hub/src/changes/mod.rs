@@ -15,11 +15,12 @@ mod log;
 mod reader;
 mod status;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
+use tercet_common::memory::MemoryLimits;
 use tercet_common::{Databases, Key, Partitions, UnixMillis};
 
 pub use self::documents::{Documents, Image, UndoLog};
@@ -39,12 +40,19 @@ pub struct Changes {
     has_followers: AtomicBool,
     /// Held while an event is appended, so that all readers agree on the order.
     appending: Mutex<()>,
+    /// The most bytes of events that are kept for one reader, if that is not the default.
+    weight_max: OnceLock<usize>,
 }
 
 impl Changes {
+    pub(super) fn limit_weight(&self, bytes: usize) {
+        self.weight_max.get_or_init(|| bytes);
+    }
+
     /// Adds a reader, which may miss the writes that are under way: see `Coordinator::fence`.
     pub fn add_reader(&self, filter: Filter) -> Arc<Reader> {
-        let reader = Arc::new(Reader::new(filter));
+        let weight_max = self.weight_max.get().copied().unwrap_or(MemoryLimits::default().kept_writes_bytes);
+        let reader = Arc::new(Reader::new(filter, weight_max));
         self.edit_readers(|readers| readers.push(reader.clone()));
         reader
     }
@@ -141,9 +149,10 @@ impl Changes {
         self.has_open_index(|reader| keys.iter().any(|key| reader.covers(key)))
     }
 
-    /// Whether the writers of indexed keys have to wait for an index.
-    pub fn is_an_index_behind(&self) -> bool {
-        self.has_open_index(Reader::is_behind)
+    /// Whether the writers of indexed keys have to wait for an index, because it has yet to take in more than
+    /// `weight_max` bytes of changes, or more than any index may.
+    pub fn is_an_index_behind(&self, weight_max: usize) -> bool {
+        self.has_open_index(|reader| reader.is_behind(weight_max))
     }
 
     fn has_open_index(&self, is_wanted: impl Fn(&Reader) -> bool) -> bool {
@@ -247,11 +256,11 @@ mod tests {
         let (index, followers) =
             (add_index(&changes), changes.add_reader(Filter::Followers { databases: 1 }));
         (0..1_000).for_each(|_| set(&changes, "d:a", &value).end(&DURABLE));
-        assert!(changes.is_an_index_behind() && followers.check_open().is_ok());
+        assert!(changes.is_an_index_behind(usize::MAX) && followers.check_open().is_ok());
         (0..100).for_each(|_| set(&changes, "d:a", &value).end(&DURABLE));
         assert!(followers.check_open().is_err() && index.check_open().is_ok());
         index.consume(index.end());
-        assert!(!changes.is_an_index_behind());
+        assert!(!changes.is_an_index_behind(usize::MAX));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! One consumer's view of the change queue. A [`Reader`] keeps the events that pass its [`Filter`] until they are
 //! consumed, and hands them out in order once their outcomes are known.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -17,8 +17,6 @@ use super::log::{Entry, Excerpt, Log, Position};
 /// The weight of unconsumed changes, in bytes, above which the writers of an index's keys wait. It equals about
 /// 16,000 small changes.
 const INDEX_BACKLOG_WEIGHT_MAX: usize = 64 * 1024 * 1024;
-/// The weight of unconsumed changes, in bytes, above which a reader for followers is closed.
-const FOLLOWER_BACKLOG_WEIGHT_MAX: usize = 1024 * 1024 * 1024;
 /// The weight of the events that [`Reader::ended`] returns at a time.
 const EXCERPT_WEIGHT_MAX: usize = INDEX_BACKLOG_WEIGHT_MAX / 8;
 
@@ -37,8 +35,8 @@ pub enum Filter {
 pub struct Reader {
     pub(super) filter: Filter,
     pub(super) log: Mutex<Log>,
-    /// Whether the backlog of an index is above its limit.
-    is_behind: AtomicBool,
+    /// The weight of the unconsumed changes of an index, for writers to read without the lock.
+    backlog_weight: AtomicUsize,
     has_ended: Notify,
     /// A token that is cancelled before the reader misses a change. From then on, nothing that was derived from the
     /// reader's events may be used.
@@ -48,9 +46,10 @@ pub struct Reader {
 }
 
 impl Reader {
-    pub(super) fn new(filter: Filter) -> Self {
-        let (log, is_behind, has_ended, closed, reason) = Default::default();
-        Self { filter, log, is_behind, has_ended, closed, reason }
+    /// Creates a reader. `weight_max` limits the history of an index, and the backlog of a reader for followers.
+    pub(super) fn new(filter: Filter, weight_max: usize) -> Self {
+        let (backlog_weight, has_ended, closed, reason) = Default::default();
+        Self { filter, log: Log::new(weight_max).into(), backlog_weight, has_ended, closed, reason }
     }
 
     pub(super) fn documents(&self) -> Option<&Documents> {
@@ -68,8 +67,9 @@ impl Reader {
         }
     }
 
-    pub(super) fn is_behind(&self) -> bool {
-        self.is_behind.load(Ordering::Relaxed)
+    /// Whether the unconsumed changes of an index weigh more than `weight_max`, or than any index may have.
+    pub(super) fn is_behind(&self, weight_max: usize) -> bool {
+        self.backlog_weight.load(Ordering::Relaxed) > weight_max.min(INDEX_BACKLOG_WEIGHT_MAX)
     }
 
     /// Appends an event that the consumer itself has made, such as a snapshot's cut, to this reader only.
@@ -117,9 +117,9 @@ impl Reader {
         let mut log = self.log.lock();
         let output = change(&mut log);
         if self.documents().is_some() {
-            self.is_behind.store(log.backlog_weight > INDEX_BACKLOG_WEIGHT_MAX, Ordering::Relaxed);
-        } else if log.backlog_weight > FOLLOWER_BACKLOG_WEIGHT_MAX {
-            self.close("more than 1 GiB of writes waited to be sent");
+            self.backlog_weight.store(log.backlog_weight, Ordering::Relaxed);
+        } else if log.backlog_weight > log.weight_max {
+            self.close("more writes waited to be sent than `memory-bytes` allows");
         }
         output
     }

@@ -102,7 +102,7 @@ impl LiveIndex {
     /// Drops the index that FT.ALTER has replaced if memory is short, so that the new index is not given up
     /// for lack of memory.
     async fn make_room(&self) {
-        if !self.state.lock().await.charge.memory.has_room_for(ROOM_MIN)
+        if self.memory.is_nearly_full(ROOM_MIN)
             && let Some(old) = self.end_predecessor()
         {
             work::drop_on_thread(old.state.lock().await.take_contents());
@@ -213,7 +213,7 @@ impl LiveIndex {
 
     async fn insert(&self, mut read: mpsc::Receiver<Part<(Key, Image)>>) -> Result<(), OpError> {
         while let Some((images, reached)) = read.recv().await {
-            let mut intake = Intake::new(&self.definition, images);
+            let mut intake = Intake::new(&self.definition, &self.memory, images);
             while !intake.is_done() {
                 self.make_room().await;
                 let (entries, is_long) = intake.next_slice().await;

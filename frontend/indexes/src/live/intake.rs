@@ -1,4 +1,4 @@
-//! Converts the contents of keys into entries for an index, a slice at a time. A text may take twenty times
+//! Converts the contents of keys into entries for an index, a slice at a time. A text may take thirty times
 //! its size in an index, so the work is sliced to let the caller check the memory limit in between.
 
 use std::collections::VecDeque;
@@ -7,9 +7,10 @@ use tercet_common::Key;
 use tercet_common::pages::catch_damage;
 use tercet_coordinator::databases::numbering::NO_EXPIRY;
 use tercet_hub::changes::Image;
-use tercet_search::Definition;
+use tercet_search::{Definition, TooLarge};
 
 use super::state::{Entry, Unknown};
+use crate::memory::Memory;
 use crate::work::{self, UPKEEP};
 
 /// The size, in bytes, of the documents that are converted for an index in one slice. A slice ends with the
@@ -19,6 +20,8 @@ const SLICE_BYTES: usize = 2 * 1024 * 1024;
 /// A queue of keys with their contents, which [`Self::next_slice`] converts into entries for one index.
 pub(crate) struct Intake<'a> {
     definition: &'a Definition,
+    /// The size that no index may exceed, in bytes.
+    index_bytes_max: usize,
     keys: VecDeque<Key>,
     /// The keys that are not converted yet, each with its content, in the order of `keys`. They are lost if a
     /// conversion fails.
@@ -26,8 +29,9 @@ pub(crate) struct Intake<'a> {
 }
 
 impl<'a> Intake<'a> {
-    pub(crate) fn new(definition: &'a Definition, images: Vec<(Key, Image)>) -> Self {
-        Self { definition, keys: images.iter().map(|(key, _)| key.clone()).collect(), images: images.into() }
+    pub(crate) fn new(definition: &'a Definition, memory: &Memory, images: Vec<(Key, Image)>) -> Self {
+        let keys = images.iter().map(|(key, _)| key.clone()).collect();
+        Self { definition, index_bytes_max: memory.ceiling(), keys, images: images.into() }
     }
 
     pub(crate) fn is_done(&self) -> bool {
@@ -37,13 +41,13 @@ impl<'a> Intake<'a> {
     /// Converts the next slice of keys into index entries: at least one, unless none is left. Also returns whether
     /// inserting them takes long.
     pub(crate) async fn next_slice(&mut self) -> (Vec<(Key, Entry)>, bool) {
-        let definition = self.definition.clone();
+        let (definition, index_bytes_max) = (self.definition.clone(), self.index_bytes_max);
         let state = (std::mem::take(&mut self.images), Vec::<Entry>::new(), 0_usize);
         let made = work::run(&UPKEEP, state, move |(images, entries, bytes)| {
             while *bytes < SLICE_BYTES
                 && let Some((key, image)) = images.front()
             {
-                let entry = entry(&definition, key, image);
+                let entry = entry(&definition, key, image, index_bytes_max);
                 *bytes += memory(&entry);
                 entries.push(entry);
                 images.pop_front();
@@ -65,14 +69,22 @@ fn memory(entry: &Entry) -> usize {
 
 /// Converts a key's content into its entry for the index. Expired fields are indexed too, because a running
 /// transaction may yet renew them. Each search judges their expiry.
-fn entry(definition: &Definition, key: &Key, image: &Image) -> Entry {
+fn entry(definition: &Definition, key: &Key, image: &Image, index_bytes_max: usize) -> Entry {
     let Some(content) = image else { return Entry::Unknown(Unknown::InDoubt) };
     let document = || {
-        Ok(work::value_of(content)?
-            .and_then(|value| definition.document(key.as_bytes(), &value, content.expires_at(), NO_EXPIRY)))
+        Ok(work::value_of(content)?.map_or(Ok(None), |value| {
+            definition.document_within(
+                key.as_bytes(),
+                &value,
+                content.expires_at(),
+                NO_EXPIRY,
+                index_bytes_max,
+            )
+        }))
     };
     match catch_damage(document).flatten() {
-        Ok(document) => document.map_or(Entry::Absent, Entry::Document),
+        Ok(Ok(document)) => document.map_or(Entry::Absent, Entry::Document),
+        Ok(Err(TooLarge)) => Entry::TooLarge,
         Err(_) => Entry::Unknown(Unknown::Damaged),
     }
 }
@@ -97,7 +109,8 @@ mod tests {
             data: stored.value.encode(),
             expires_at: None,
         };
-        let mut intake = Intake::new(&definition, vec![(key.clone(), Some(content)); 5]);
+        let mut intake =
+            Intake::new(&definition, &Memory::new(1 << 30, 0), vec![(key.clone(), Some(content)); 5]);
         for len in [2, 2, 1] {
             assert_eq!(intake.next_slice().await.0.len(), len);
         }

@@ -66,6 +66,7 @@ pub(crate) struct LiveIndex {
     pub(crate) capture: Arc<Reader>,
     /// The index's contents. The lock is not held while anything waits for the cluster, or while a search runs.
     state: Arc<Mutex<State>>,
+    memory: Arc<Memory>,
     changed: Notify,
     pub(crate) uses: AtomicU64,
     /// Whether the index was created without a scan of the existing keys, so that it lacks the documents that are
@@ -108,7 +109,7 @@ impl LiveIndex {
     ) -> Arc<Self> {
         let documents =
             Documents::new(coordinator.partitions(), definition.prefixes().to_vec(), definition.data_type());
-        let state = State::new(definition.clone(), origin, memory);
+        let state = State::new(definition.clone(), origin, memory.clone());
         documents.status.lock().name = quoted(definition.name()).to_string();
         state.show(&mut documents.status.lock());
         let capture = coordinator.hub().changes().add_reader(Filter::Index(documents.clone()));
@@ -119,6 +120,7 @@ impl LiveIndex {
             documents,
             capture,
             state,
+            memory,
             changed,
             uses,
             skips_scan: matches!(origin, Origin::Created { skips_scan: true }),

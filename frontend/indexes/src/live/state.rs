@@ -19,6 +19,8 @@ use crate::mirror::recent::RecentKeys;
 /// The content of a key as an index sees it: a document, no document, or unknown.
 pub(crate) enum Entry {
     Document(Document),
+    /// The key has a document that no index of this frontend has memory for.
+    TooLarge,
     Absent,
     Unknown(Unknown),
 }
@@ -53,7 +55,9 @@ pub(super) struct State {
     pub(super) stage: Stage,
     /// The recently written keys, for updating the standbys' mirrors. It is `None` until a standby first asks.
     pub(super) recent: Option<RecentKeys>,
-    pub(super) charge: Charge,
+    charge: Charge,
+    /// Whether a document was left out for lack of memory. The index is then given up before anybody sees it.
+    lacks_document: bool,
     gauges: Gauges,
 }
 
@@ -67,6 +71,7 @@ impl State {
             stage: Stage::Building { written: HashSet::new(), written_bytes: 0, progress: 0.0, origin },
             recent: None,
             charge: Charge::new(memory),
+            lacks_document: false,
             gauges: Gauges::new(),
         }
     }
@@ -90,7 +95,10 @@ impl State {
     fn set(&mut self, key: Key, entry: Entry) {
         self.unknown.remove(&key);
         match entry {
-            Entry::Document(document) => self.index.insert(key.as_bytes(), &document),
+            Entry::Document(document) if self.charge.memory.has_room_for(&self.index, &document) => {
+                self.index.insert(key.as_bytes(), &document)
+            }
+            Entry::Document(_) | Entry::TooLarge => self.lacks_document = true,
             Entry::Absent => self.index.remove(key.as_bytes()),
             Entry::Unknown(why) => _ = self.unknown.insert(key.detached(), why),
         }
@@ -123,24 +131,24 @@ impl State {
     pub(super) fn check_memory(&mut self) -> bool {
         // A build may wait through a long outage, while keys come and go.
         let extra = if let Stage::Building { written_bytes, .. } = self.stage { written_bytes } else { 0 };
-        let has_grown = self.charge.set(self.index.memory() + extra);
+        let has_grown = self.charge.set(self.index.memory() + extra, self.progress().is_some());
         self.recent.iter_mut().for_each(|recent| recent.trim(self.index.memory()));
         let is_over = match self.stage {
             Stage::Building { origin: Origin::Created { .. } | Origin::Unproven, .. } => {
                 self.charge.memory.is_full()
             }
-            _ => self.charge.memory.is_exhausted(),
+            _ => self.charge.is_exhausted(),
         };
-        let is_given_up = has_grown && is_over;
+        let is_given_up = has_grown && is_over || self.lacks_document;
         if is_given_up {
             self.stage = Stage::GivenUp(Instant::now());
-            self.charge.set(0);
+            self.charge.set(0, false);
         }
         !is_given_up
     }
 
     pub(super) fn take_contents(&mut self) -> Index {
-        self.charge.set(0);
+        self.charge.set(0, false);
         let empty = Index::new(self.index.definition().clone());
         std::mem::replace(&mut self.index, empty)
     }

@@ -33,7 +33,7 @@ impl LiveIndex {
         loop {
             let writes = self.capture.ended(next).await;
             next = writes.end;
-            let mut intake = Intake::new(&self.definition, writes.after_images());
+            let mut intake = Intake::new(&self.definition, &self.memory, writes.after_images());
             let mut unconsumed = Some(writes);
             while unconsumed.is_some() {
                 let (entries, is_long) = intake.next_slice().await;
@@ -84,13 +84,16 @@ impl LiveIndex {
         loop {
             let mut transaction = self.coordinator.lock(vec![key.clone()], need, Intent::Upkeep).await?;
             let content = transaction.get(key).map_or(Content::Tombstone, |row| row.content.clone());
-            let mut intake =
-                Intake::new(&self.definition, vec![(key.clone(), self.documents.image(&content))]);
+            let mut intake = Intake::new(
+                &self.definition,
+                &self.memory,
+                vec![(key.clone(), self.documents.image(&content))],
+            );
             match intake.next_slice().await.0[0].1 {
                 Entry::Unknown(Unknown::InDoubt) if need == Need::Outline => need = Need::Whole,
                 Entry::Unknown(Unknown::InDoubt) => return Err(OpError::ReadUnavailable),
                 Entry::Unknown(Unknown::Damaged) => return Err(OpError::Damaged),
-                Entry::Document(_) | Entry::Absent => {
+                Entry::Document(_) | Entry::TooLarge | Entry::Absent => {
                     transaction.hide_from_watchers(0);
                     let commit = transaction.commit(vec![(key.clone(), Change::Write(content))]);
                     return commit.await.map_err(CommitError::refusal);

@@ -127,9 +127,13 @@ impl Contents {
     fn set(&mut self, key: Key, entry: Entry) {
         self.skipped.remove(&key);
         match entry {
-            Entry::Document(document) => self.index.insert(key.as_bytes(), &document),
+            Entry::Document(document) if self.charge.memory.has_room_for(&self.index, &document) => {
+                self.index.insert(key.as_bytes(), &document)
+            }
             Entry::Absent => self.index.remove(key.as_bytes()),
-            Entry::Unknown(_) => _ = self.skipped.insert(key.detached()),
+            Entry::Document(_) | Entry::TooLarge | Entry::Unknown(_) => {
+                _ = self.skipped.insert(key.detached())
+            }
         }
     }
 
@@ -148,7 +152,7 @@ impl Contents {
         self.bytes.set(bytes as u64);
         self.copying.set(self.bookmark.is_none().into());
         self.warm.set(self.bookmark.is_some().into());
-        let is_over = self.charge.set(bytes) && self.charge.memory.is_exhausted();
+        let is_over = self.charge.set(bytes, self.bookmark.is_none()) && self.charge.is_exhausted();
         if is_over {
             tracing::warn!(
                 "the mirror of a search index does not fit into this standby's search-memory-bytes"
@@ -168,7 +172,8 @@ mod tests {
     #[tokio::test]
     async fn a_mirror_is_taken_only_if_it_was_complete_and_the_time_has_not_gone_back() {
         for (bookmark, was_ahead_by, is_taken) in [("1", 0, true), ("", 0, false), ("1", 3_600_000, false)] {
-            let mirror = Mirror::new(definition_of(&words("i schema n tag")).unwrap(), Memory::new(1 << 20));
+            let mirror =
+                Mirror::new(definition_of(&words("i schema n tag")).unwrap(), Memory::new(1 << 20, 0));
             if let Some(contents) = &mut *mirror.contents.lock().await {
                 contents.bookmark = Bookmark::parse(bookmark);
                 contents.judged_at.0 += was_ahead_by;

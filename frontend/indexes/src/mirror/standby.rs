@@ -98,7 +98,7 @@ impl Indexes {
                     images.push((Key::new(Database::ZERO, name).ok()?, image.clone()));
                 }
             }
-            let mut intake = Intake::new(&mirror.definition, images);
+            let mut intake = Intake::new(&mirror.definition, &self.memory, images);
             while !intake.is_done() {
                 let (entries, is_long) = intake.next_slice().await;
                 let insert = |contents: &mut Contents| {

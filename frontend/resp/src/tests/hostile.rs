@@ -1,6 +1,6 @@
 //! Tests of malformed, oversized and otherwise hostile input.
 
-use tercet_session::gateway::{PARTIAL_BYTES_FREE, PARTIAL_BYTES_MAX};
+use tercet_session::gateway::PARTIAL_BYTES_FREE;
 use tokio::io::AsyncWriteExt;
 
 use super::support::TestServer;
@@ -106,7 +106,7 @@ async fn a_client_that_does_not_read_is_cut_off() {
 #[tokio::test]
 async fn incomplete_commands_of_all_clients_have_a_bound() {
     let server = TestServer::new();
-    let others = PARTIAL_BYTES_MAX;
+    let others = server.gateway.config.memory.input_bytes + 2 * PARTIAL_BYTES_FREE;
     server.gateway.change_partial_bytes(0, others);
     let mut modest = server.connect();
     modest.ask(&format!("ECHO {}", "x".repeat(1_000)), &format!("$1000\r\n{}\r\n", "x".repeat(1_000))).await;

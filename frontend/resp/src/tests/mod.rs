@@ -8,6 +8,7 @@ mod eviction;
 mod hostile;
 mod introspection;
 mod json;
+mod memory;
 mod names;
 mod order;
 mod page;

@@ -207,13 +207,13 @@ async fn the_bytes_that_a_transaction_wrote_count_for_the_next_one() {
 
 #[tokio::test]
 async fn large_commands_stay_in_their_sockets_under_load_but_do_not_wait_for_stalled_clients() {
-    use tercet_session::intake::{CROWDED_BYTES, FREE_BYTES, PASSES};
+    use tercet_session::intake::FREE_BYTES;
 
     let server = TestServer::new();
-    server.gateway.change_partial_bytes(0, CROWDED_BYTES + 1);
+    server.gateway.change_partial_bytes(0, server.gateway.config.memory.input_bytes / 2);
     let head = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n", 40 * FREE_BYTES);
     let mut stalled = Vec::new();
-    for _ in 0..PASSES {
+    for _ in 0..server.gateway.config.memory.input_passes {
         let mut client = server.connect();
         client.send(head.clone() + &"v".repeat(3 * FREE_BYTES / 2)).await;
         stalled.push(client);

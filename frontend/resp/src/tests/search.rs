@@ -256,7 +256,7 @@ async fn a_user_needs_all_keys_under_the_prefixes() {
 
 #[tokio::test]
 async fn full_indexes_refuse_growth_and_lose_nothing() {
-    let server = TestServer::with(|config| config.search_memory_bytes = 100_000);
+    let server = TestServer::with(|config| config.search_memory_bytes = Some(100_000));
     let words: String = (0..10_000).map(|nth| format!("{nth},")).collect();
     let dialogue = format!(
         "FT.CREATE i PREFIX 1 d: SCHEMA t TAG => OK
@@ -329,7 +329,7 @@ async fn only_the_writers_of_an_index_wait_while_it_is_behind() {
     let (mut client, changes) = (server.connect(), server.gateway.hub().changes());
     let reader =
         changes.add_reader(Filter::Index(Documents::new(Partitions::ALL, vec!["d:".into()], DataType::Hash)));
-    while !changes.is_an_index_behind() {
+    while !server.gateway.indexes.are_behind(0) {
         changes.record_doubt(&key("d:a"));
     }
     client.play("HSET d:a n 1 => -BUSY a search index…\nHGET d:a n => nil\nHSET other n 1 => 1").await;
@@ -485,7 +485,7 @@ async fn a_cursor_ends_with_its_index() {
 
 #[tokio::test(start_paused = true)]
 async fn the_keys_that_are_written_during_a_build_count_against_the_memory_limit() {
-    let server = TestServer::with(|config| config.search_memory_bytes = 100_000);
+    let server = TestServer::with(|config| config.search_memory_bytes = Some(100_000));
     let (mut writer, mut client) = (server.connect(), server.connect());
     let _never = hold(&server, &mut writer, "SET other 1").await;
     client.ok(CREATE).await;

@@ -13,7 +13,7 @@ use tercet_session::command::table::TABLE;
 use tercet_session::gateway::Gateway;
 
 use crate::connection::{Connection, TURN_MAX};
-use crate::socket::{READ_AHEAD_BYTES_MAX, Socket};
+use crate::socket::{Socket, read_ahead_budget};
 use crate::testing::TestClient;
 
 /// A RESP gateway for tests, over an in-memory engine. Clients connect to it through in-memory pipes.
@@ -66,7 +66,7 @@ impl TestServer {
     }
 
     pub(super) fn connect(&self) -> TestClient {
-        self.connect_within(Budget::new(READ_AHEAD_BYTES_MAX))
+        self.connect_within(read_ahead_budget(&self.gateway.config.memory))
     }
 
     /// Connects a client whose socket reads ahead within this budget.
@@ -97,7 +97,7 @@ impl TestServer {
     }
 
     pub(super) fn connect_as(&self, peer: Peer) -> TestClient {
-        self.serve(peer, Budget::new(READ_AHEAD_BYTES_MAX))
+        self.serve(peer, read_ahead_budget(&self.gateway.config.memory))
     }
 
     fn serve(&self, peer: Peer, read_ahead: Budget) -> TestClient {

@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use tercet_commands::{Args, Call, CommandError, Entry, Part, Reply};
 use tercet_common::{Key, Row, UnixMillis};
 use tercet_coordinator::receipts::CommandId;
-use tercet_coordinator::{OpError, check_loadable, with_pages};
+use tercet_coordinator::{OpError, check_loadable, with_pages_within};
 use tercet_core::transactions::names;
 use tercet_runner::atomic::{self, Keys};
 use tercet_runner::draft::Draft;
@@ -250,7 +250,8 @@ pub(super) async fn one(
                 check_loadable(value.as_ref().map_or(0, |row| row.content.data_len()))?;
                 let is_paged = value.as_ref().is_some_and(|row| row.content.is_paged());
                 let load = move || rows::entry(value.as_deref()).map(|entry| entry.map(Entry::loaded));
-                let entry = if is_paged { with_pages(load).await? } else { load() };
+                let headroom = app.gateway.config.memory.headroom.clone();
+                let entry = if is_paged { with_pages_within(headroom, load).await? } else { load() };
                 let Some(entry) = entry? else { return Ok(Done::Absent) };
                 let media_type = media_types::of(&entry.value, rows::entry(record.as_deref())?);
                 return Ok(Done::Found(Item { entry, media_type }));

@@ -5,6 +5,8 @@ use std::cmp::Ordering;
 use std::ops::Deref;
 use std::sync::Arc;
 
+use tercet_common::cache::allocated;
+
 const INLINE_BYTES_MAX: usize = 22;
 
 /// A byte string that is usually short, such as a key, word or tag. It is cheap to clone, and equal strings
@@ -26,7 +28,7 @@ impl Name {
     pub(crate) fn heap_bytes(&self) -> usize {
         match self {
             Self::Inline { .. } => 0,
-            Self::Shared(bytes) => 2 * size_of::<usize>() + bytes.len(),
+            Self::Shared(bytes) => allocated(2 * size_of::<usize>() + bytes.len()),
         }
     }
 }

@@ -24,7 +24,8 @@ pub(crate) struct Table<V> {
     /// The entry numbers up to `number_max` that removals have freed for reuse.
     free: RoaringBitmap,
     hasher: DefaultHashBuilder,
-    memory: usize,
+    /// The heap memory of the long names, in bytes.
+    name_bytes: usize,
 }
 
 #[derive(Clone)]
@@ -36,8 +37,6 @@ struct Entry<V> {
 }
 
 impl<V: Clone + Default> Table<V> {
-    const ENTRY_BYTES: usize = size_of::<Entry<V>>() + size_of::<Option<u32>>();
-
     pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
@@ -46,9 +45,10 @@ impl<V: Clone + Default> Table<V> {
         self.number_max
     }
 
-    /// Returns the table's size in bytes, without the heap memory that its values point to.
+    /// Returns the table's size in bytes, without the heap memory that its values point to. The buckets of
+    /// removed entries are spare capacity, and do not count.
     pub(crate) fn memory(&self) -> usize {
-        self.memory
+        self.entries.memory() + self.len() * size_of::<Option<u32>>() + self.name_bytes
     }
 
     pub(crate) fn name(&self, number: u32) -> &Name {
@@ -77,7 +77,7 @@ impl<V: Clone + Default> Table<V> {
         let number = self.free.min().unwrap_or_else(|| self.grow());
         self.free.remove(number);
         let (name, hash) = (Name::new(name), self.hasher.hash_one(name) as u32);
-        self.memory += Self::ENTRY_BYTES + name.heap_bytes();
+        self.name_bytes += name.heap_bytes();
         self.entries.insert(number, Entry { name, hash, next: END, value: V::default() });
         self.link(number);
         number
@@ -94,7 +94,7 @@ impl<V: Clone + Default> Table<V> {
         }
         *link = next;
         self.free.insert(number);
-        self.memory -= Self::ENTRY_BYTES + name.heap_bytes();
+        self.name_bytes -= name.heap_bytes();
         name
     }
 

@@ -26,7 +26,7 @@ use self::ranges::Ranges;
 pub(crate) use self::terms::Dictionary;
 use crate::collections::{PagedMap, Table};
 use crate::definition::{Definition, Schema};
-use crate::document::{Document, FieldValue, Norms};
+use crate::document::{Content, Document, FieldValue, Norms};
 use crate::pipeline::Membership;
 
 /// A set of document numbers.
@@ -124,10 +124,20 @@ impl Index {
         set_member(Arc::make_mut(&mut documents.visible), number, belongs && !is_hidden);
     }
 
-    /// Returns an estimate of the index's memory, in bytes. Spare capacity that is kept for reuse does not
-    /// count.
+    /// Returns an estimate of the index's memory, in bytes, as the allocator rounds it. Capacity that removed
+    /// documents have left for reuse does not count.
     pub fn memory(&self) -> usize {
         self.documents.memory() + self.columns.iter().map(|column| column.memory()).sum::<usize>()
+    }
+
+    /// Estimates the bytes by which the words and tags of a new document make the index grow. Only those can take many
+    /// times their own size.
+    pub fn growth(&self, document: &Document) -> usize {
+        let growth = |(column, value): (&Arc<Column>, &FieldValue)| match &value.content {
+            Content::Terms(terms) => column.terms.growth(terms),
+            _ => 0,
+        };
+        self.columns.iter().zip(&document.fields).map(growth).sum()
     }
 
     /// Returns the number of documents that searches can find.

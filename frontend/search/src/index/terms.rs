@@ -7,15 +7,13 @@
 use std::sync::Arc;
 
 use smallvec::SmallVec;
+use tercet_common::cache::allocated;
 
 use super::postings::Postings;
 use crate::collections::{Name, PagedMap, Sorted, Table};
-use crate::document::{GAP, Terms};
+use crate::document::{GAP, TERM_BYTES, Terms};
 use crate::text::Language;
 
-/// The estimated size of one posting, in bytes. A posting takes 4 bytes plus spare room in a list, and 2
-/// bytes or less in a bitmap.
-const POSTING_BYTES: usize = 4;
 const NAME_BYTES: usize = Sorted::<(Name, u32)>::ITEM_BYTES;
 
 type Numbers = SmallVec<[u32; 32]>;
@@ -35,7 +33,7 @@ pub(crate) struct Dictionary {
     /// The terms of each document in their order, as term numbers or [`GAP`].
     sequences: PagedMap<Arc<[u32]>>,
     postings: usize,
-    /// The size in bytes of `by_name`, `by_stem` and the slices that `sequences` points to.
+    /// The size in bytes of `by_name`, `by_stem`, the terms' postings, and the slices that `sequences` points to.
     memory: usize,
 }
 
@@ -118,18 +116,23 @@ impl Dictionary {
     /// Updates the postings of the term `number` after its occurrences in `document` have gone from `before`
     /// to `after`. A term that is left without documents is removed.
     fn recount(&mut self, number: u32, document: u32, before: usize, after: usize) {
+        // Taking the term for writing would copy its page from the snapshots.
+        if before.min(2) == after.min(2) {
+            return;
+        }
+        let (term, memory) = (&mut self.terms[number], &mut self.memory);
         match (before, after) {
-            (..=1, 2..) => self.terms[number].repeating.insert(document),
-            (2.., ..=1) => self.terms[number].repeating.remove(document),
+            (..=1, 2..) => term.repeating.insert(document, memory),
+            (2.., ..=1) => term.repeating.remove(document, memory),
             _ => {}
         }
         if before == 0 {
             self.postings += 1;
-            self.terms[number].documents.insert(document);
+            term.documents.insert(document, memory);
         } else if after == 0 {
             self.postings -= 1;
-            self.terms[number].documents.remove(document);
-            if self.terms[number].documents.is_empty() {
+            term.documents.remove(document, memory);
+            if term.documents.is_empty() {
                 self.remove(number);
             }
         }
@@ -169,10 +172,16 @@ impl Dictionary {
     }
 
     pub(super) fn memory(&self) -> usize {
-        self.memory + self.sequences.memory() + self.terms.memory() + self.postings * POSTING_BYTES
+        self.memory + self.sequences.memory() + self.terms.memory()
+    }
+
+    /// Estimates the bytes by which a new document with these terms makes the dictionary grow.
+    pub(super) fn growth(&self, terms: &Terms) -> usize {
+        let new = terms.distinct.iter().filter(|(name, _)| self.find(name).is_none()).count();
+        new * TERM_BYTES + sequence_memory(&terms.sequence)
     }
 }
 
 fn sequence_memory(sequence: &[u32]) -> usize {
-    if sequence.is_empty() { 0 } else { 2 * size_of::<usize>() + size_of_val(sequence) }
+    if sequence.is_empty() { 0 } else { allocated(2 * size_of::<usize>() + size_of_val(sequence)) }
 }

@@ -16,7 +16,7 @@ use super::{Command, Dispatcher, Hooks, MEMORY_STEP_BYTES, Replay, uses_data};
 use crate::admission::{Demand, Turn, Turns};
 use crate::command::table::{Entry, unknown_command};
 use crate::freshness::{Cached, uses_functions};
-use crate::gateway::{Gateway, PARTIAL_BYTES_MAX};
+use crate::gateway::Gateway;
 use crate::pipeline::Footprint;
 use crate::routing::{Route, ShardHold, Spread, commands_of};
 
@@ -226,7 +226,12 @@ impl Dispatcher {
     #[inline]
     fn await_indexes(&mut self, attempt: &mut Attempt<'_>) -> Result<(), Stop> {
         if !self.gateway.hub().changes().has_indexes()
-            || !self.session.waits_for_indexes(&self.gateway, attempt.entry, &attempt.command.words)?
+            || !self.session.waits_for_indexes(
+                &self.gateway,
+                attempt.entry,
+                &attempt.command.words,
+                self.pipeline.bytes(),
+            )?
         {
             return Ok(());
         }
@@ -349,7 +354,7 @@ impl Dispatcher {
         attempt.command.waiting_bytes = weight;
         let operations = &self.gateway.operations;
         let cause = if operations.used() >= operations.max { Busy::Operations } else { Busy::Memory };
-        if self.gateway.partial_bytes() > PARTIAL_BYTES_MAX {
+        if self.gateway.is_input_full(weight) {
             return Err(self.abort(attempt.entry, OpError::Busy(cause)));
         }
         Err(self.wait(attempt, cause, self.gateway.config.slow_timeout, retry))
@@ -359,12 +364,16 @@ impl Dispatcher {
     ///
     /// A client counts for at most half of the memory, so a command of any size can run beside
     /// others. Only a client with nothing in flight may use the second half of a budget, so deep
-    /// pipelines and slow readers cannot shut others out.
+    /// pipelines and slow readers cannot shut others out. A frontend without headroom runs one command of each client at a
+    /// time, because the size of their replies is unknown.
     fn reserve(&mut self, entry: &Entry, weight: usize) -> bool {
         if !uses_data(entry) {
             return true;
         }
-        let Gateway { memory, operations, .. } = &*self.gateway;
+        let Gateway { memory, operations, config, .. } = &*self.gateway;
+        if !self.pipeline.is_empty() && config.memory.headroom.left() == 0 {
+            return false;
+        }
         let divisor = if self.pipeline.is_empty() { 1 } else { 2 };
         let bytes = (self.pipeline.bytes() + weight).next_multiple_of(MEMORY_STEP_BYTES);
         let bytes = if self.pipeline.is_empty() { bytes.min(memory.max / 2) } else { bytes };

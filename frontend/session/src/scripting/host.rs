@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tercet_commands::{Args, CommandError, Flag, Notice, Property, Reply};
+use tercet_common::memory::{Headroom, TRANSACTION_KEY_BYTES};
 use tercet_common::{Database, UnixMillis};
 use tercet_runner::Pending;
 use tercet_runner::program::{Halt, Scope};
@@ -14,6 +15,7 @@ use super::running::Registration;
 use crate::Session;
 use crate::access::client_info;
 use crate::acl::log;
+use crate::budget::Reserved;
 use crate::command::table::Entry;
 use crate::command::{Handler, SessionContext, search};
 use crate::gateway::Gateway;
@@ -29,6 +31,8 @@ const MONITORED_BYTES_MAX: usize = 16 * 1024 * 1024;
 const LOGGED_BYTES_MAX: usize = 4 * 1024;
 
 const UNKNOWN: &str = "ERR Unknown Redis command called from script";
+const NO_MEMORY: &str =
+    "OOM the running scripts need more memory than 'memory-bytes' leaves; the script changed nothing";
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 
 /// The server's side of one run of a script: it checks and executes the commands that the script
@@ -49,6 +53,10 @@ pub(super) struct ScriptHost {
     growth_refusal: Option<&'static str>,
     is_resp3: bool,
     written_bytes: usize,
+    /// The size of the script's Lua state when it was last reported, in bytes.
+    lua_bytes: usize,
+    /// The run's share of the memory for scripts.
+    reserved: Reserved,
     monitored_bytes: usize,
     /// The log of this run's ACL denials, created on first use by [`Self::denials`].
     denials: Option<Arc<log::Log>>,
@@ -79,6 +87,8 @@ impl ScriptHost {
             growth_refusal,
             is_resp3: false,
             written_bytes: 0,
+            lua_bytes: 0,
+            reserved: Reserved::default(),
             monitored_bytes: 0,
             denials: None,
             has_reset_slowlog: false,
@@ -125,6 +135,19 @@ impl ScriptHost {
         }
         let computed = self.scope.computed();
         Ok(registration.check(computed, self.scope.draft().keys())?)
+    }
+
+    /// Adjusts the run's share of the memory for scripts to what it holds, and fails if there is no room for that. A
+    /// small run needs no share, so that large ones cannot make it fail.
+    fn check_memory(&mut self) -> Result<(), Halt> {
+        let keys = self.scope.draft().keys().len() * TRANSACTION_KEY_BYTES;
+        let bytes = (self.lua_bytes + self.written_bytes + keys).saturating_sub(Headroom::SMALL_BYTES);
+        let budget = &self.gateway.scripting.memory;
+        self.reserved.shrink_to(bytes);
+        match self.reserved.grow_to(budget, bytes, budget.max) {
+            true => Ok(()),
+            false => Err(CommandError::text(NO_MEMORY).into()),
+        }
     }
 
     fn stop(&mut self, halt: Halt) -> Stop {
@@ -189,6 +212,7 @@ impl ScriptHost {
                     format!("OOM a script may write at most {WRITTEN_BYTES_MAX} bytes; it changed nothing");
                 return Err(CommandError::text(text).into());
             }
+            self.check_memory()?;
         }
         self.show_to_monitors(&words);
         words.drain(..entry.words);
@@ -282,6 +306,11 @@ impl Host for ScriptHost {
 
     fn interrupted(&mut self) -> Option<Stop> {
         self.check_time().err().map(|halt| self.stop(halt))
+    }
+
+    fn holds(&mut self, bytes: usize) -> Option<Stop> {
+        self.lua_bytes = bytes;
+        self.check_memory().err().map(|halt| self.stop(halt))
     }
 }
 

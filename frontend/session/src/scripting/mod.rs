@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tercet_commands::{CodeSource, CommandError};
+use tercet_common::memory::MemoryLimits;
 use tercet_coordinator::Coordinator;
 use tercet_runner::Failure;
 use tercet_scripts::{Flags, Limits, Pool, Sandbox, Script};
@@ -23,6 +24,7 @@ use self::functions::Functions;
 use self::invocation::Form;
 use self::running::Running;
 use self::scripts::Scripts;
+use crate::budget::Budget;
 use crate::command::table::Entry;
 
 const NO_SANDBOX: &str = "ERR not enough memory for a Lua interpreter";
@@ -35,17 +37,20 @@ pub struct Scripting {
     pub running: Arc<Running>,
     sandboxes: Arc<Pool>,
     trial_sandboxes: Pool,
+    /// The budget for the Lua memory, the keys and the writes of all running scripts.
+    memory: Budget,
 }
 
 impl Scripting {
-    pub(crate) fn new(coordinator: &Coordinator) -> Self {
-        let sandboxes = Arc::new(Pool::new(Limits::default()));
+    pub(crate) fn new(coordinator: &Coordinator, limits: &MemoryLimits) -> Self {
+        let sandboxes = Arc::new(Pool::new(Limits { memory_bytes_max: limits.lua_bytes, is_trial: false }));
         Self {
             scripts: Arc::new(Scripts::new(coordinator.clone(), sandboxes.clone())),
             functions: Functions::new(coordinator.clone(), sandboxes.clone()),
             running: Arc::default(),
             sandboxes,
             trial_sandboxes: Pool::new(Limits::TRIAL),
+            memory: Budget::within(limits.scripts_bytes, &limits.headroom),
         }
     }
 

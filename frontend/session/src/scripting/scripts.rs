@@ -26,7 +26,6 @@ const PREFIX: &str = "script:";
 /// frontends notice the flush.
 pub(crate) const FLUSH_MARK: &str = "flushed";
 const SHA_DIGITS: usize = 40;
-const CACHE_BYTES: usize = 64 * 1024 * 1024;
 /// The maximum memory, in bytes, of the scripts that are being stored in the background. Each counts with its text
 /// and the approximate size of its task.
 const STORING_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -62,12 +61,16 @@ pub(crate) struct Scripts {
     storing: Arc<Semaphore>,
 }
 
+fn empty_cache(coordinator: &Coordinator) -> Cache<String, Cached> {
+    Cache::new(coordinator.hub().memory().script_cache_bytes)
+}
+
 impl Scripts {
     pub(super) fn new(coordinator: Coordinator, sandboxes: Arc<Pool>) -> Self {
         Self {
+            cache: Mutex::new(empty_cache(&coordinator)),
             coordinator,
             sandboxes,
-            cache: Mutex::new(Cache::new(CACHE_BYTES)),
             flushing: RwLock::new(None),
             storing: Arc::new(Semaphore::new(STORING_BYTES_MAX)),
         }
@@ -178,7 +181,7 @@ impl Scripts {
         let mark =
             Document::read(&self.coordinator, Database::SCRIPTS, FLUSH_MARK).await?.bytes.unwrap_or_default();
         if known.replace(mark.clone()).is_some_and(|known| known != mark) || is_certain {
-            *self.cache.lock() = Cache::new(CACHE_BYTES);
+            *self.cache.lock() = empty_cache(&self.coordinator);
         }
         Ok(())
     }
@@ -195,7 +198,7 @@ impl Scripts {
     /// Empties the cache, and deletes the scripts that this frontend's shards store.
     pub(crate) async fn flush(&self) -> Result<(), Failure> {
         let _alone = self.flushing.write().await;
-        *self.cache.lock() = Cache::new(CACHE_BYTES);
+        *self.cache.lock() = empty_cache(&self.coordinator);
         let filter = KeyFilter { database: Database::SCRIPTS, prefix: PREFIX.into(), data_type: None };
         let mut next = PartitionId::new(0).map(RowId::start_of);
         while let Some(from) = next {

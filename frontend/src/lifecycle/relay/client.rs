@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tercet_common::UnixMillis;
+use tercet_common::memory::Headroom;
 use tercet_proto::frontends::{Input, Output as Frame};
 use tercet_resp::connection::{Connection, End};
 use tercet_resp::handover::Handover;
@@ -18,7 +19,7 @@ use tercet_resp::output::Output;
 use tercet_resp::server;
 use tercet_resp::socket::{PIPELINE_TOO_LONG, Socket, Transport, read_into};
 use tercet_session::clients::Peer;
-use tercet_session::gateway::{Gateway, PARTIAL_BYTES_MAX};
+use tercet_session::gateway::Gateway;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -28,8 +29,8 @@ use super::{Credit, UNLIMITED_CREDIT, WINDOW_BYTES, wire};
 use crate::lifecycle::{Route, Shared};
 
 /// The maximum unanswered input that a standby keeps for one client, in bytes. It is more than the active frontend lets
-/// a client have unanswered.
-const INPUT_BYTES_MAX: usize = 2 * PARTIAL_BYTES_MAX;
+/// a client have unanswered, however much memory it has. The standby's own headroom may allow less.
+const INPUT_BYTES_MAX: usize = 2 << 30;
 /// How long input is discarded after the last reply. Closing with unread input resets the
 /// connection, and the client might never read that reply.
 const LINGER: Duration = Duration::from_millis(250);
@@ -73,6 +74,7 @@ struct Client<S> {
     /// Whether the client has been given relayed output that no resume point accounts for. That may be a
     /// part of a reply, so nothing else may follow it.
     is_past_resume_point: bool,
+    headroom: Headroom,
 }
 
 /// The state of one client on one uplink.
@@ -101,6 +103,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             is_input_complete: false,
             has_overflowed: false,
             is_past_resume_point: false,
+            headroom: shared.config.memory.headroom.clone(),
         }
     }
 
@@ -297,8 +300,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             self.handover.origin.waiting_since = UnixMillis::now();
         }
         let read = read_into(&mut self.socket, &mut self.handover.input, cx);
-        self.has_overflowed =
-            matches!(read, Poll::Ready(Err(_))) || self.handover.input.len() > INPUT_BYTES_MAX;
+        let held = self.handover.input.len();
+        let is_too_much = read.is_ready() && (held > INPUT_BYTES_MAX || !self.headroom.allows(held));
+        self.has_overflowed = is_too_much || matches!(read, Poll::Ready(Err(_)));
         self.is_input_complete = self.has_overflowed || matches!(read, Poll::Ready(Ok(0)));
         read.is_ready()
     }

@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tercet_config::{Config, Secret};
 use tercet_coordinator::gated::{GatedEngine, HANG, engine};
-use tercet_resp::socket::{PIPELINE_TOO_LONG, READ_AHEAD_BYTES_MAX};
+use tercet_resp::socket::PIPELINE_TOO_LONG;
 use tercet_resp::testing::{TestClient, counting_pipeline, frame};
 use tercet_session::clients;
 use tercet_session::command::server::announce_switch;
@@ -497,7 +497,7 @@ async fn a_standby_reads_ahead_behind_a_login_whose_reply_comes_with_a_long_one(
 #[tokio::test]
 async fn a_standby_tells_a_client_beyond_its_budget_where_the_pipeline_has_ended() {
     let rig = Rig::new(There).await;
-    let _others = rig.front.read_ahead.reserve(READ_AHEAD_BYTES_MAX).unwrap();
+    let _others = rig.front.read_ahead.reserve(rig.front.config.memory.read_ahead_bytes).unwrap();
     let mut client = rig.connect();
     timeout(HANG, client.send(counting_pipeline(60).0)).await.expect("the rest is discarded");
     let output = client.closed().await.0;

@@ -8,8 +8,7 @@ use std::sync::Arc;
 
 use tercet_config::Config;
 use tercet_resp::connection::Connection;
-use tercet_resp::socket::{READ_AHEAD_BYTES_MAX, Socket};
-use tercet_session::budget::Budget;
+use tercet_resp::socket::{Socket, read_ahead_budget};
 use tercet_session::clients::Peer;
 use tercet_session::command::table::TABLE;
 use tercet_session::gateway::Gateway;
@@ -33,7 +32,7 @@ fn replies(mut input: &[u8]) -> Vec<Vec<u8>> {
     let (ours, theirs) = duplex(64 * 1024);
     let peer =
         Peer { remote: "127.0.0.1:5000".into(), local: "127.0.0.1:6379".into(), fd: 8, ..Peer::default() };
-    let socket = Socket::new(theirs, Budget::new(READ_AHEAD_BYTES_MAX));
+    let socket = Socket::new(theirs, read_ahead_budget(&Default::default()));
     let connection = Connection::new(socket, gateway.clone(), gateway.clients.enter(peer));
     let importer = async move {
         let (mut stream, mut replies) = (BufReader::new(ours), Vec::new());

@@ -94,7 +94,8 @@ fn subscribe(
     let (names, inbox) = (args.rest(), &context.session.client.inbox);
     names.iter().try_for_each(|name| check_name(name))?;
     let added: usize = names.iter().map(|name| Subscriptions::weight(name)).sum();
-    if inbox.subscriptions.bytes() + added > SUBSCRIPTIONS_BYTES_MAX {
+    let bytes = inbox.subscriptions.bytes() + added;
+    if bytes > SUBSCRIPTIONS_BYTES_MAX || !context.gateway.config.memory.headroom.allows(bytes) {
         return Err(CommandError::text("ERR this client has too many subscriptions"));
     }
     let mut confirmations = Confirmations::new(context, kind, command);

@@ -210,11 +210,7 @@ fn forget(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, C
 /// Returns a BUSY error for new steps while a search index has yet to take in earlier ones, and `None`
 /// otherwise.
 fn wait_for_indexes(gateway: &Gateway) -> Option<Pending> {
-    gateway
-        .hub()
-        .changes()
-        .is_an_index_behind()
-        .then(|| Err(Failure::from(OpError::Busy(Busy::Indexing))).into())
+    gateway.indexes.are_behind(0).then(|| Err(Failure::from(OpError::Busy(Busy::Indexing))).into())
 }
 
 async fn reread(gateway: &Gateway, applied: Applied) {

@@ -1,0 +1,134 @@
+//! Work that needs more memory than the frontend has: it waits, or is refused, and harms nothing else.
+
+use std::time::Duration;
+
+use tercet_common::memory::{Headroom, OUT_OF_MEMORY};
+
+use super::support::TestServer;
+
+const MIB: usize = 1 << 20;
+
+/// Returns a server with this much headroom, and the handle through which a test says how much of it is used.
+fn with_headroom(bytes: usize) -> (TestServer, Headroom) {
+    let headroom = Headroom::new(bytes);
+    (TestServer::with(|config| config.memory.headroom = headroom.clone()), headroom)
+}
+
+/// The start of a SET of `len` bytes, with `sent` bytes of its value.
+fn set(len: usize, sent: usize) -> String {
+    format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${len}\r\n{}", "v".repeat(sent))
+}
+
+/// A value of `count` tags that no other `nth` has.
+fn tags(nth: usize, count: usize) -> String {
+    String::from_iter((0..count).map(|at| format!("{:x},", nth * count + at)))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_command_waits_for_memory_and_is_refused_if_none_comes() {
+    let (server, headroom) = with_headroom(64 * MIB);
+    headroom.set_resident(64 * MIB);
+    let mut refused = server.connect();
+    refused.send(set(2 * MIB, MIB + 1)).await;
+    server.connect().ok("SET small 1").await;
+    refused.expect(&format!("-{OUT_OF_MEMORY}\r\n")).await;
+
+    let mut patient = server.connect();
+    let free = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(server.connect().answer("EXISTS k").await, "0");
+        headroom.set_resident(0);
+    };
+    tokio::join!(patient.send(set(2 * MIB, 2 * MIB) + "\r\n"), free);
+    patient.expect("+OK\r\n").await;
+}
+
+#[tokio::test]
+async fn one_command_may_be_larger_than_the_limit_on_all_input() {
+    let server = TestServer::with(|config| config.memory.input_bytes = MIB);
+    let mut client = server.connect();
+    client.send(set(3 * MIB, 3 * MIB) + "\r\n").await;
+    client.expect("+OK\r\n").await;
+}
+
+#[tokio::test]
+async fn a_frontend_without_headroom_still_runs_small_pipelines_but_no_large_transaction() {
+    let (server, headroom) = with_headroom(MIB);
+    headroom.set_resident(MIB);
+    let mut client = server.connect();
+    client.ask("INCR n\r\nINCR n\r\nGET n", ":1\r\n:2\r\n$1\r\n2\r\n").await;
+    let pairs = String::from_iter((0..2_000).map(|nth| format!(" k{nth} v")));
+    client.play(&format!("MSET{pairs} => -OOM the command needs…\nEXISTS k0 => 0")).await;
+}
+
+#[tokio::test]
+async fn a_script_that_outgrows_the_memory_for_scripts_changes_nothing_and_gives_it_back() {
+    let server = TestServer::with(|config| config.memory.scripts_bytes = 4 * MIB);
+    let mut client = server.connect();
+    for growth in [
+        "string.rep('x', 8e6)",
+        "local t = {} for n = 1, 1e6 do t[n] = n end",
+        "local v = string.rep('x', 1e4) for n = 1, 1e3 do redis.call('set', 'k', v) end",
+        "for n = 1, 1e4 do redis.call('set', n, 1) end",
+    ] {
+        let dialogue = format!(
+            "EVAL \"redis.call('set', 'k', 1) pcall(function() {growth} end)\" 0 => -OOM the running scripts…
+            EXISTS k => 0
+            EVAL \"return #string.rep('x', 15e5)\" 0 => 1500000"
+        );
+        client.play(&dialogue).await;
+    }
+}
+
+#[tokio::test]
+async fn the_documents_that_a_pipeline_got_accepted_fit_into_the_index_after_a_restart() {
+    let server = TestServer::with(|config| {
+        (config.memory.index_bytes, config.memory.index_margin_bytes) = (MIB, MIB / 4);
+    });
+    let mut client = server.connect();
+    client.play("FT.CREATE i PREFIX 1 d: SCHEMA t TAG => OK\nFT.SEARCH i * => [0]").await;
+    // A window that has widened lets all documents start at once.
+    client.ask(&["DEL other"; 200].join("\r\n"), &":0\r\n".repeat(200)).await;
+    client
+        .send(String::from_iter((0..100).map(|nth| format!("HSET d:{nth} t {}\r\n", tags(nth, 200)))))
+        .await;
+    let mut accepted = 0;
+    for _ in 0..100 {
+        let answer = client.next_answer().await;
+        assert!(answer == "1" || answer.starts_with("-OOM"), "{answer}");
+        accepted += usize::from(answer == "1");
+    }
+    assert!((10..100).contains(&accepted), "{accepted}");
+    let count = format!("FT.SEARCH i * LIMIT 0 0 => [{accepted}]");
+    client.play(&count).await;
+    server.restarted().connect().play(&count).await;
+}
+
+#[tokio::test]
+async fn a_document_that_does_not_fit_fails_only_its_index() {
+    // The first count exceeds the memory for all indexes, and the second only what the other index leaves.
+    for count in [30_000, 9_000] {
+        let server = TestServer::with(|config| {
+            (config.memory.index_bytes, config.memory.index_margin_bytes) = (3 * MIB / 2, 0);
+        });
+        let mut client = server.connect();
+        let dialogue = format!(
+            "FT.CREATE large PREFIX 1 l: SCHEMA t TAG => OK
+            FT.CREATE small PREFIX 1 s: SCHEMA t TAG => OK
+            HSET s:a t {} => 1
+            FT.SEARCH small * NOCONTENT => [1 s:a]
+            FT.SEARCH large * => [0]",
+            tags(0, 4_000)
+        );
+        client.play(&dialogue).await;
+        let value = tags(0, count);
+        client
+            .send(format!("*4\r\n$4\r\nHSET\r\n$3\r\nl:a\r\n$1\r\nt\r\n${}\r\n{value}\r\n", value.len()))
+            .await;
+        client.expect(":1\r\n").await;
+        let dialogue = "FT.SEARCH large * => -OOM the index does not fit…
+            HSET s:b t x => 1
+            FT.SEARCH small * LIMIT 0 0 => [2]";
+        client.play(dialogue).await;
+    }
+}
