@@ -238,6 +238,16 @@ test("the command box reads and answers like redis-cli", async (t) => {
   assert.match(reply, /may have run/);
 });
 
+test("the command box explains commands", async (t) => {
+  const page = await open(t, "/");
+  assert.match(await run(page, "help"), /@hash .*@string/);
+  assert.match(await run(page, "HELP getex"), /^GETEX key \[EX seconds \| .*\n {2}Returns/);
+  assert.match(await run(page, "help client setname"), /^CLIENT SETNAME name\n.*$/);
+  assert.match(await run(page, "help client"), /CLIENT ID\n[^]*see client-side caching\./);
+  assert.match(await run(page, "help @hyperloglog"), /^PFADD key \[element \.\.\.\]\n[^]*PFMERGE/);
+  assert.match(await run(page, "help <b>"), /no command "<b>"/);
+});
+
 test("another site or port cannot send commands", async (t) => {
   const page = await browser.newPage();
   t.after(() => page.close());

@@ -59,8 +59,8 @@ pub use self::generic::encoding::EncodingLimits;
 pub use self::reply::{CommandError, Reply};
 pub use self::server::{Message, Notice, Server, Usage};
 pub use self::spec::{
-    Category, CodeSource, Command, Flag, KeyFlags, KeyPlace, KeySpec, Keys, Parse, Positions, Property,
-    ResponsePolicy, Spec, Tips,
+    Argument, Category, CodeSource, Command, Flag, KeyFlags, KeyPlace, KeySpec, Keys, Parse, Positions,
+    Property, Repetition, ResponsePolicy, Shape, Spec, Syntax, SyntaxError, Tips, ValueType,
 };
 pub use self::view::{Change, Entry, Limits, Outline, Random, Slot, View};
 pub use self::wait::{Awaited, Bookmark, Wait};

@@ -1,11 +1,14 @@
-//! `BITCOUNT key [start [end [BYTE | BIT]]]`
+//! The command BITCOUNT.
 
 use super::range::{BitRange, Unit};
-use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+};
 
 pub(super) static BITCOUNT: Command = Command {
     name: "bitcount",
     arity: -2,
+    syntax: Syntax("key [start [end [BYTE | BIT]]]"),
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,

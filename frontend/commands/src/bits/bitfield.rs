@@ -1,5 +1,4 @@
-//! `BITFIELD key [GET type offset | [OVERFLOW WRAP | SAT | FAIL] (SET type offset value | INCRBY
-//! type offset increment) …]` and `BITFIELD_RO key [GET type offset …]`
+//! The commands BITFIELD and BITFIELD_RO.
 
 use bytes::Bytes;
 use tercet_common::Key;
@@ -8,13 +7,17 @@ use super::field::{FieldType, Overflow};
 use super::{BIT_OFFSET, BITS_PER_BYTE, bit_offset};
 use crate::spec::mentions;
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Limits, Reply, Tips,
-    View, parse_i64,
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Limits, Reply, Syntax,
+    Tips, View, parse_i64,
 };
 
 pub(super) static BITFIELD: Command = Command {
     name: "bitfield",
     arity: -2,
+    syntax: Syntax(
+        "key [GET encoding offset:string | SET encoding offset:string value:integer \
+         | INCRBY encoding offset:string increment | OVERFLOW <WRAP | SAT | FAIL> ...]",
+    ),
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::at(1, KeyFlags::VARIABLE)
         .depending_on(key_flags)
@@ -33,6 +36,7 @@ pub(super) static BITFIELD: Command = Command {
 
 pub(super) static BITFIELD_RO: Command = Command {
     name: "bitfield_ro",
+    syntax: Syntax("key [GET encoding offset:string ...]"),
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,

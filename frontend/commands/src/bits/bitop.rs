@@ -1,15 +1,16 @@
-//! `BITOP AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destkey key [key …]`
+//! The command BITOP.
 
 use bytes::Bytes;
 
 use crate::{
     Args, Call, Category, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply,
-    Tips,
+    Syntax, Tips,
 };
 
 pub(super) static BITOP: Command = Command {
     name: "bitop",
     arity: -4,
+    syntax: Syntax("<AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE> destination key [key ...]"),
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::at(2, KeyFlags::REPLACE), KeySpec::range(3, -1, KeyFlags::READ)]),
     tips: Tips::None,

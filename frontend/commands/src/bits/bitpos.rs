@@ -1,14 +1,16 @@
-//! `BITPOS key bit [start [end [BYTE | BIT]]]`
+//! The command BITPOS.
 
 use super::BITS_PER_BYTE;
 use super::range::{BitRange, Unit};
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, View, parse_i64,
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View,
+    parse_i64,
 };
 
 pub(super) static BITPOS: Command = Command {
     name: "bitpos",
     arity: -3,
+    syntax: Syntax("key bit [start [end [BYTE | BIT]]]"),
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,

@@ -1,13 +1,15 @@
-//! `SETBIT key offset value`, `GETBIT key offset`
+//! The commands SETBIT and GETBIT.
 
 use super::{BITS_PER_BYTE, parse_bit_offset};
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Part, Reply, Tips,
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Part, Reply, Syntax,
+    Tips,
 };
 
 pub(super) static SETBIT: Command = Command {
     name: "setbit",
     arity: 4,
+    syntax: Syntax("key offset bit"),
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
     tips: Tips::None,
@@ -25,6 +27,7 @@ pub(super) static SETBIT: Command = Command {
 pub(super) static GETBIT: Command = Command {
     name: "getbit",
     arity: 3,
+    syntax: Syntax("key offset"),
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,

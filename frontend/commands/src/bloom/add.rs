@@ -1,5 +1,4 @@
-//! `BF.RESERVE key error_rate capacity [EXPANSION n] [NONSCALING]`, `BF.ADD key item`, `BF.MADD key item …`,
-//! `BF.INSERT key [CAPACITY n] [ERROR rate] [EXPANSION n] [NOCREATE] [NONSCALING] ITEMS item …`
+//! The commands BF.RESERVE, BF.ADD, BF.MADD and BF.INSERT.
 
 use bytes::Bytes;
 use tercet_common::Value;
@@ -7,12 +6,14 @@ use tercet_common::value::{Bloom, BloomError};
 
 use super::{KEY_EXISTS, NOT_FOUND, WRITE, error};
 use crate::{
-    Args, Call, Command, CommandError, Event, KeyFlags, KeySpec, Keys, Reply, Tips, View, double, parse_i64,
+    Args, Call, Command, CommandError, Event, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View, double,
+    parse_i64,
 };
 
 pub(super) static RESERVE: Command = Command {
     name: "bf.reserve",
     arity: -4,
+    syntax: Syntax("key error-rate capacity [EXPANSION expansion | NONSCALING]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
     summary: "Creates an empty Bloom filter for an error rate and a capacity.",
@@ -24,6 +25,7 @@ pub(super) static RESERVE: Command = Command {
 
 pub(super) static ADD: Command = Command {
     name: "bf.add",
+    syntax: Syntax("key item"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
     summary: "Adds an item to a Bloom filter. Creates the key if it doesn't exist.",
@@ -34,6 +36,7 @@ pub(super) static ADD: Command = Command {
 pub(super) static MADD: Command = Command {
     name: "bf.madd",
     arity: -3,
+    syntax: Syntax("key item [item ...]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
     summary: "Adds items to a Bloom filter. Creates the key if it doesn't exist.",
@@ -44,6 +47,10 @@ pub(super) static MADD: Command = Command {
 pub(super) static INSERT: Command = Command {
     name: "bf.insert",
     arity: -4,
+    syntax: Syntax(
+        "key [CAPACITY capacity] [ERROR error-rate] [EXPANSION expansion] [NOCREATE] \
+         [NONSCALING] ITEMS item [item ...]",
+    ),
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
     summary: "Adds items to a Bloom filter, with options for creating it.",

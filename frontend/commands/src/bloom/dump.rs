@@ -1,15 +1,16 @@
-//! `BF.SCANDUMP key cursor`, `BF.LOADCHUNK key cursor piece`
+//! The commands BF.SCANDUMP and BF.LOADCHUNK.
 
 use tercet_common::Value;
 use tercet_common::value::Bloom;
 
 use super::{KEY_EXISTS, NOT_FOUND, READ, WRITE, error};
 use crate::{
-    Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, parse_i64,
+    Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, parse_i64,
 };
 
 pub(super) static SCANDUMP: Command = Command {
     name: "bf.scandump",
+    syntax: Syntax("key cursor"),
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
@@ -23,6 +24,7 @@ pub(super) static SCANDUMP: Command = Command {
 pub(super) static LOADCHUNK: Command = Command {
     name: "bf.loadchunk",
     arity: 4,
+    syntax: Syntax("key cursor data"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
     summary: "Loads a piece of a Bloom filter that BF.SCANDUMP has returned.",

@@ -8,7 +8,7 @@ mod tests;
 
 use std::borrow::Cow;
 
-use super::{Category, Command, CommandError, Flag, Keys, Tips};
+use super::{Category, Command, CommandError, Flag, Keys, Syntax, Tips};
 
 /// The name under which Redis lists its Bloom filter module. It is also the group of these commands in
 /// COMMAND DOCS.
@@ -36,6 +36,7 @@ pub static COMMANDS: &[&Command] = &[
 static READ: Command = Command {
     name: "",
     arity: 3,
+    syntax: Syntax::NONE,
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -49,8 +50,13 @@ static READ: Command = Command {
     subcommands: &[],
     run: None,
 };
-static WRITE: Command =
-    Command { flags: &[Flag::Write, Flag::DenyOom], keys: Keys::NONE, tips: Tips::None, ..READ };
+static WRITE: Command = Command {
+    syntax: Syntax::NONE,
+    flags: &[Flag::Write, Flag::DenyOom],
+    keys: Keys::NONE,
+    tips: Tips::None,
+    ..READ
+};
 
 const fn error(text: &'static str) -> CommandError {
     CommandError::Text(Cow::Borrowed(text))

@@ -1,14 +1,14 @@
-//! `BF.EXISTS key item`, `BF.MEXISTS key item …`, `BF.CARD key`,
-//! `BF.INFO key [CAPACITY | SIZE | FILTERS | ITEMS | EXPANSION]`
+//! The commands BF.EXISTS, BF.MEXISTS, BF.CARD and BF.INFO.
 
 use bytes::Bytes;
 use tercet_common::value::Bloom;
 
 use super::{NOT_FOUND, READ, error};
-use crate::{Args, Call, Command, CommandError, KeyFlags, KeySpec, Keys, Reply, Tips, View};
+use crate::{Args, Call, Command, CommandError, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View};
 
 pub(super) static EXISTS: Command = Command {
     name: "bf.exists",
+    syntax: Syntax("key item"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Tells whether an item may have been added to a Bloom filter.",
@@ -19,6 +19,7 @@ pub(super) static EXISTS: Command = Command {
 pub(super) static MEXISTS: Command = Command {
     name: "bf.mexists",
     arity: -3,
+    syntax: Syntax("key item [item ...]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Tells for each item whether it may have been added to a Bloom filter.",
@@ -29,6 +30,7 @@ pub(super) static MEXISTS: Command = Command {
 pub(super) static CARD: Command = Command {
     name: "bf.card",
     arity: 2,
+    syntax: Syntax("key"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the number of items that a Bloom filter has taken as new.",
@@ -40,6 +42,7 @@ pub(super) static CARD: Command = Command {
 pub(super) static INFO: Command = Command {
     name: "bf.info",
     arity: -2,
+    syntax: Syntax("key [CAPACITY | SIZE | FILTERS | ITEMS | EXPANSION]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the capacity, size and counts of a Bloom filter.",

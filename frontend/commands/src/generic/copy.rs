@@ -1,13 +1,14 @@
-//! `COPY source destination [DB destination-db] [REPLACE]`
+//! The command COPY.
 
 use crate::{
     Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Part, Reply,
-    Tips,
+    Syntax, Tips,
 };
 
 pub(super) static COPY: Command = Command {
     name: "copy",
     arity: -3,
+    syntax: Syntax("source destination [DB db] [REPLACE]"),
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ), KeySpec::at(2, KeyFlags::REPLACE)]),
     tips: Tips::None,

@@ -1,15 +1,16 @@
-//! `DEL key [key …]`, `UNLINK key [key …]`
+//! The commands DEL and UNLINK.
 
 use hashbrown::HashSet;
 
 use crate::{
     Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Part, Reply,
-    ResponsePolicy, Tips,
+    ResponsePolicy, Syntax, Tips,
 };
 
 pub(super) static DEL: Command = Command {
     name: "del",
     arity: -2,
+    syntax: Syntax("key [key ...]"),
     flags: &[Flag::Write],
     keys: Keys(&[KeySpec::range(1, -1, KeyFlags::REMOVE)]),
     tips: Tips::MultiShard(ResponsePolicy::Sum),
@@ -26,6 +27,7 @@ pub(super) static DEL: Command = Command {
 
 pub(super) static UNLINK: Command = Command {
     name: "unlink",
+    syntax: Syntax("key [key ...]"),
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::range(1, -1, KeyFlags::REMOVE)]),
     tips: Tips::MultiShard(ResponsePolicy::Sum),

@@ -1,4 +1,4 @@
-//! `DUMP key`, `RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]`
+//! The commands DUMP and RESTORE.
 
 use bytes::Bytes;
 use tercet_common::Value;
@@ -6,12 +6,13 @@ use tercet_common::Value;
 use crate::ttl::{Base, Deadline, Unit};
 use crate::{
     Args, Call, Category, Clock, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, Keys, Limits,
-    Reply, Tips, Usage, View, parse_i64, rdb,
+    Reply, Syntax, Tips, Usage, View, parse_i64, rdb,
 };
 
 pub(super) static DUMP: Command = Command {
     name: "dump",
     arity: 2,
+    syntax: Syntax("key"),
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
@@ -29,6 +30,7 @@ pub(super) static DUMP: Command = Command {
 pub(super) static RESTORE: Command = Command {
     name: "restore",
     arity: -4,
+    syntax: Syntax("key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ frequency]"),
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::at(1, KeyFlags::REPLACE)]),
     tips: Tips::None,
@@ -45,6 +47,7 @@ pub(super) static RESTORE: Command = Command {
 
 pub(super) static RESTORE_ASKING: Command = Command {
     name: "restore-asking",
+    syntax: Syntax("key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ frequency]"),
     flags: &[Flag::Write, Flag::DenyOom, Flag::Asking],
     keys: Keys(&[KeySpec::at(1, KeyFlags::REPLACE)]),
     tips: Tips::None,

@@ -1,13 +1,14 @@
-//! `EXISTS key [key …]`, `TOUCH key [key …]`
+//! The commands EXISTS and TOUCH.
 
 use crate::{
     Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Lookup, Part, Reply,
-    ResponsePolicy, Tips,
+    ResponsePolicy, Syntax, Tips,
 };
 
 pub(super) static EXISTS: Command = Command {
     name: "exists",
     arity: -2,
+    syntax: Syntax("key [key ...]"),
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::range(1, -1, KeyFlags::INSPECT)]),
     tips: Tips::MultiShard(ResponsePolicy::Sum),
@@ -24,6 +25,7 @@ pub(super) static EXISTS: Command = Command {
 
 pub(super) static TOUCH: Command = Command {
     name: "touch",
+    syntax: Syntax("key [key ...]"),
     keys: Keys(&[KeySpec::range(1, -1, KeyFlags::INSPECT)]),
     tips: Tips::MultiShard(ResponsePolicy::Sum),
     summary: "Returns the number of existing keys out of those specified after updating the time they were last \

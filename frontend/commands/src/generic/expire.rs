@@ -1,16 +1,17 @@
-//! `EXPIRE key seconds [NX | XX | GT | LT]`, and `PEXPIRE`, `EXPIREAT`, `PEXPIREAT`; `PERSIST key`
+//! The commands EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT and PERSIST.
 
 use tercet_common::UnixMillis;
 
 use crate::ttl::{Base, Deadline, Unit};
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips,
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
     parse_i64, quoted,
 };
 
 pub(super) static EXPIRE: Command = Command {
     name: "expire",
     arity: -3,
+    syntax: Syntax("key seconds [NX | XX] [GT | LT]"),
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
@@ -27,6 +28,7 @@ pub(super) static EXPIRE: Command = Command {
 
 pub(super) static PEXPIRE: Command = Command {
     name: "pexpire",
+    syntax: Syntax("key milliseconds [NX | XX] [GT | LT]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
     summary: "Sets the expiration time of a key in milliseconds.",
@@ -37,6 +39,7 @@ pub(super) static PEXPIRE: Command = Command {
 
 pub(super) static EXPIREAT: Command = Command {
     name: "expireat",
+    syntax: Syntax("key unix-time-seconds [NX | XX] [GT | LT]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
     summary: "Sets the expiration time of a key to a Unix timestamp.",
@@ -47,6 +50,7 @@ pub(super) static EXPIREAT: Command = Command {
 
 pub(super) static PEXPIREAT: Command = Command {
     name: "pexpireat",
+    syntax: Syntax("key unix-time-milliseconds [NX | XX] [GT | LT]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
     summary: "Sets the expiration time of a key to a Unix milliseconds timestamp.",
@@ -58,6 +62,7 @@ pub(super) static PEXPIREAT: Command = Command {
 pub(super) static PERSIST: Command = Command {
     name: "persist",
     arity: 2,
+    syntax: Syntax("key"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
     summary: "Removes the expiration time of a key.",

@@ -11,7 +11,7 @@ mod rename;
 mod ttl;
 mod type_of;
 
-use super::{Args, Call, Command, CommandError, Reply};
+use super::Command;
 
 /// The command table's rows for the commands that work on keys of any type.
 pub static COMMANDS: &[&Command] = &[
@@ -38,10 +38,3 @@ pub static COMMANDS: &[&Command] = &[
     &type_of::TYPE,
     &del::UNLINK,
 ];
-
-/// Builds the call of a HELP subcommand, which takes no arguments and answers with `lines`.
-fn help(args: Args, lines: &'static [&'static str]) -> Result<Call, CommandError> {
-    args.finish()?;
-    let reply = Reply::array(lines.iter().map(|line| Reply::Simple((*line).into())));
-    Ok(Call::new([], move |_| Ok(reply.clone())))
-}

@@ -1,16 +1,17 @@
-//! `OBJECT ENCODING | REFCOUNT | IDLETIME | FREQ key`, `OBJECT HELP`
+//! The command OBJECT.
 
 use tercet_common::Value;
 
-use super::help;
+use crate::help::help;
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Lookup, Reply, Tips, Usage,
-    View,
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Lookup, Reply, Syntax, Tips,
+    Usage, View,
 };
 
 pub(super) static OBJECT: Command = Command {
     name: "object",
     arity: -2,
+    syntax: Syntax::NONE,
     flags: &[],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -28,6 +29,7 @@ pub(super) static OBJECT: Command = Command {
 static ENCODING: Command = Command {
     name: "encoding",
     arity: 3,
+    syntax: Syntax("key"),
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(2, KeyFlags::INSPECT)]),
     tips: Tips::None,
@@ -49,6 +51,7 @@ static ENCODING: Command = Command {
 
 static REFCOUNT: Command = Command {
     name: "refcount",
+    syntax: Syntax("key"),
     keys: Keys(&[KeySpec::at(2, KeyFlags::INSPECT)]),
     tips: Tips::None,
     summary: "Returns the reference count of a value of a key.",
@@ -59,6 +62,7 @@ static REFCOUNT: Command = Command {
 
 static IDLETIME: Command = Command {
     name: "idletime",
+    syntax: Syntax("key"),
     keys: Keys(&[KeySpec::at(2, KeyFlags::INSPECT)]),
     tips: Tips::None,
     summary: "Returns the time since the last access to a key.",
@@ -69,6 +73,7 @@ static IDLETIME: Command = Command {
 
 static FREQ: Command = Command {
     name: "freq",
+    syntax: Syntax("key"),
     keys: Keys(&[KeySpec::at(2, KeyFlags::INSPECT)]),
     tips: Tips::None,
     summary: "Returns the logarithmic access frequency counter of a key.",
@@ -81,13 +86,14 @@ static FREQ: Command = Command {
 static HELP: Command = Command {
     name: "help",
     arity: 2,
+    syntax: Syntax::NONE,
     flags: &[Flag::Loading, Flag::Stale],
     keys: Keys::NONE,
     tips: Tips::None,
     summary: "Returns helpful text about the different subcommands.",
     since: "6.2.0",
     notes: "",
-    run: Some(|args| help(args, HELP_LINES)),
+    run: Some(|args| help(args, &OBJECT)),
     ..ENCODING
 };
 
@@ -100,20 +106,6 @@ const NO_LRU: CommandError = CommandError::Text(std::borrow::Cow::Borrowed(
     "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when switching \
      between policies at runtime LRU and LFU data will take some time to adjust.",
 ));
-
-const HELP_LINES: &[&str] = &[
-    "OBJECT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-    "ENCODING <key>",
-    "    The encoding that Redis would use for the value of <key>.",
-    "FREQ <key>",
-    "    A logarithmic count of the recent accesses to <key>.",
-    "IDLETIME <key>",
-    "    Seconds since the last access to <key>.",
-    "REFCOUNT <key>",
-    "    Always 1.",
-    "HELP",
-    "    Prints this help.",
-];
 
 fn idle_time(view: &View<'_>, _: &Value) -> Result<Reply, CommandError> {
     match view.server.usage(view.key(0), view.now()) {

@@ -1,14 +1,15 @@
-//! `RENAME key newkey`, `RENAMENX key newkey`, `MOVE key db`
+//! The commands RENAME, RENAMENX and MOVE.
 
 use super::copy::SAME_KEY;
 use crate::{
     Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Lookup, Part,
-    Reply, Tips,
+    Reply, Syntax, Tips,
 };
 
 pub(super) static RENAME: Command = Command {
     name: "rename",
     arity: 3,
+    syntax: Syntax("key newkey"),
     flags: &[Flag::Write],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE), KeySpec::at(2, KeyFlags::REPLACE)]),
     tips: Tips::None,
@@ -25,6 +26,7 @@ pub(super) static RENAME: Command = Command {
 
 pub(super) static RENAMENX: Command = Command {
     name: "renamenx",
+    syntax: Syntax("key newkey"),
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE), KeySpec::at(2, KeyFlags::CREATE)]),
     tips: Tips::None,
@@ -35,6 +37,7 @@ pub(super) static RENAMENX: Command = Command {
 
 pub(super) static MOVE: Command = Command {
     name: "move",
+    syntax: Syntax("key db"),
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
     tips: Tips::None,

@@ -1,16 +1,17 @@
-//! `TTL key`, `PTTL key`, `EXPIRETIME key`, `PEXPIRETIME key`
+//! The commands TTL, PTTL, EXPIRETIME and PEXPIRETIME.
 
 use tercet_common::UnixMillis;
 
 use crate::ttl::{Base, Unit};
 use crate::{
     Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Lookup, Outline, Part, Reply,
-    Tips,
+    Syntax, Tips,
 };
 
 pub(super) static TTL: Command = Command {
     name: "ttl",
     arity: 2,
+    syntax: Syntax("key"),
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
@@ -27,6 +28,7 @@ pub(super) static TTL: Command = Command {
 
 pub(super) static PTTL: Command = Command {
     name: "pttl",
+    syntax: Syntax("key"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the expiration time in milliseconds of a key.",
@@ -37,6 +39,7 @@ pub(super) static PTTL: Command = Command {
 
 pub(super) static EXPIRETIME: Command = Command {
     name: "expiretime",
+    syntax: Syntax("key"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the expiration time of a key as a Unix timestamp.",
@@ -47,6 +50,7 @@ pub(super) static EXPIRETIME: Command = Command {
 
 pub(super) static PEXPIRETIME: Command = Command {
     name: "pexpiretime",
+    syntax: Syntax("key"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the expiration time of a key as a Unix milliseconds timestamp.",

@@ -1,12 +1,14 @@
-//! `TYPE key`
+//! The command TYPE.
 
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Lookup, Part, Reply, Tips,
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Lookup, Part, Reply, Syntax,
+    Tips,
 };
 
 pub(super) static TYPE: Command = Command {
     name: "type",
     arity: 2,
+    syntax: Syntax("key"),
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::INSPECT)]),
     tips: Tips::None,

@@ -1,15 +1,18 @@
-//! `GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]`
+//! The command GEOADD.
 
 use tercet_common::value::Score;
 
 use super::cell;
 use super::globe::Point;
 use crate::sorted_set::{AddResult, Rules, take_flags};
-use crate::{Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+};
 
 pub(super) static GEOADD: Command = Command {
     name: "geoadd",
     arity: -5,
+    syntax: Syntax("key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]"),
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,

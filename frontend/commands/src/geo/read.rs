@@ -1,13 +1,15 @@
-//! `GEOPOS key [member ...]`, `GEODIST key member1 member2 [M | KM | FT | MI]`,
-//! `GEOHASH key [member ...]`
+//! The commands GEOPOS, GEODIST and GEOHASH.
 
 use super::cell;
 use super::globe::{Point, Unit};
-use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+};
 
 pub(super) static GEOPOS: Command = Command {
     name: "geopos",
     arity: -2,
+    syntax: Syntax("key [member ...]"),
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
@@ -24,6 +26,7 @@ pub(super) static GEOPOS: Command = Command {
 
 pub(super) static GEOHASH: Command = Command {
     name: "geohash",
+    syntax: Syntax("key [member ...]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns members from a geospatial index as geohash strings.",
@@ -36,6 +39,7 @@ pub(super) static GEOHASH: Command = Command {
 pub(super) static GEODIST: Command = Command {
     name: "geodist",
     arity: -4,
+    syntax: Syntax("key member1 member2 [M | KM | FT | MI]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the distance between two members of a geospatial index.",

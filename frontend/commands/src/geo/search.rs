@@ -1,13 +1,4 @@
-//! Finds the members within an area:
-//!
-//! ```text
-//! GEOSEARCH key FROMMEMBER member | FROMLONLAT longitude latitude BYRADIUS radius unit | BYBOX width height unit
-//!     [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]
-//! GEOSEARCH key BYPOLYGON count longitude latitude [longitude latitude …] …
-//! GEOSEARCHSTORE destination source … [STOREDIST]
-//! GEORADIUS key longitude latitude radius unit … [STORE key | STOREDIST key]
-//! GEORADIUSBYMEMBER key member radius unit … [STORE key | STOREDIST key]
-//! ```
+//! GEOSEARCH, GEORADIUS and their variants, which find the members within an area.
 
 use std::ops::Bound;
 
@@ -20,12 +11,18 @@ use super::query::{Form, Order, Query, parse};
 use super::read;
 use crate::sorted_set::store;
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeyPlace, KeySpec, KeyUse, Keys, Reply, Tips,
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeyPlace, KeySpec, KeyUse, Keys, Reply,
+    Syntax, Tips,
 };
 
 pub(super) static GEOSEARCH: Command = Command {
     name: "geosearch",
     arity: -7,
+    syntax: Syntax(
+        "key <<FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius | BYBOX width height> \
+         <M | KM | FT | MI> | BYPOLYGON numvertices longitude latitude [longitude latitude ...]> \
+         [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
+    ),
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
@@ -44,6 +41,12 @@ pub(super) static GEOSEARCH: Command = Command {
 pub(super) static GEOSEARCHSTORE: Command = Command {
     name: "geosearchstore",
     arity: -8,
+    syntax: Syntax(
+        "destination source <<FROMMEMBER member | FROMLONLAT longitude latitude> \
+         <BYRADIUS radius | BYBOX width height> <M | KM | FT | MI> \
+         | BYPOLYGON numvertices longitude latitude [longitude latitude ...]> [ASC | DESC] \
+         [COUNT count [ANY]] [STOREDIST]",
+    ),
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::at(1, KeyFlags::REPLACE), KeySpec::at(2, KeyFlags::READ)]),
     tips: Tips::None,
@@ -56,6 +59,10 @@ pub(super) static GEOSEARCHSTORE: Command = Command {
 pub(super) static GEORADIUS: Command = Command {
     name: "georadius",
     arity: -6,
+    syntax: Syntax(
+        "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
+         [COUNT count [ANY]] [ASC | DESC] [STORE destination | STOREDIST destination]",
+    ),
     flags: &[Flag::Write, Flag::DenyOom, Flag::MovableKeys],
     keys: Keys(&[
         KeySpec::at(1, KeyFlags::READ),
@@ -74,6 +81,10 @@ pub(super) static GEORADIUS: Command = Command {
 
 pub(super) static GEORADIUS_RO: Command = Command {
     name: "georadius_ro",
+    syntax: Syntax(
+        "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
+         [COUNT count [ANY]] [ASC | DESC]",
+    ),
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
@@ -86,6 +97,10 @@ pub(super) static GEORADIUS_RO: Command = Command {
 pub(super) static GEORADIUSBYMEMBER: Command = Command {
     name: "georadiusbymember",
     arity: -5,
+    syntax: Syntax(
+        "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] \
+         [ASC | DESC] [STORE destination | STOREDIST destination]",
+    ),
     keys: Keys(&[
         KeySpec::at(1, KeyFlags::READ),
         KeySpec::new(KeyPlace::After { keyword: "STORE", from: 5 }, KeyFlags::REPLACE),
@@ -101,6 +116,10 @@ pub(super) static GEORADIUSBYMEMBER: Command = Command {
 pub(super) static GEORADIUSBYMEMBER_RO: Command = Command {
     name: "georadiusbymember_ro",
     arity: -5,
+    syntax: Syntax(
+        "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] \
+         [ASC | DESC]",
+    ),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns members from a geospatial index that are within a distance from a member.",

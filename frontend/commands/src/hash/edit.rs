@@ -1,17 +1,17 @@
-//! `HSET key field value [field value …]`, `HMSET`, `HSETNX key field value`,
-//! `HDEL key field [field …]`
+//! The commands HSET, HMSET, HSETNX and HDEL.
 
 use bytes::Bytes;
 use tercet_common::value::Field;
 
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, View,
-    wrong_arity,
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+    View, wrong_arity,
 };
 
 pub(super) static HSET: Command = Command {
     name: "hset",
     arity: -4,
+    syntax: Syntax("key field value [field value ...]"),
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
@@ -29,6 +29,7 @@ pub(super) static HSET: Command = Command {
 
 pub(super) static HMSET: Command = Command {
     name: "hmset",
+    syntax: Syntax("key field value [field value ...]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
     summary: "Sets the values of multiple fields.",
@@ -40,6 +41,7 @@ pub(super) static HMSET: Command = Command {
 pub(super) static HSETNX: Command = Command {
     name: "hsetnx",
     arity: 4,
+    syntax: Syntax("key field value"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::GROW)]),
     tips: Tips::None,
     summary: "Sets the value of a field in a hash only when the field doesn't exist.",
@@ -51,6 +53,7 @@ pub(super) static HSETNX: Command = Command {
 pub(super) static HDEL: Command = Command {
     name: "hdel",
     arity: -3,
+    syntax: Syntax("key field [field ...]"),
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::SHRINK)]),
     tips: Tips::None,

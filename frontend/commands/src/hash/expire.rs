@@ -1,5 +1,4 @@
-//! `HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field [field
-//! …]`, and `HPEXPIRE`, `HEXPIREAT`, `HPEXPIREAT`; `HPERSIST key FIELDS numfields field [field …]`
+//! The commands HEXPIRE, HPEXPIRE, HEXPIREAT, HPEXPIREAT and HPERSIST.
 
 use bytes::Bytes;
 use tercet_common::UnixMillis;
@@ -7,11 +6,14 @@ use tercet_common::value::{Field, Hash};
 
 use super::fields::{BAD_COUNT, Expiry, next_fields, options_first};
 use crate::ttl::{Base, Unit};
-use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+};
 
 pub(super) static HEXPIRE: Command = Command {
     name: "hexpire",
     arity: -6,
+    syntax: Syntax("key seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]"),
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
@@ -28,6 +30,7 @@ pub(super) static HEXPIRE: Command = Command {
 
 pub(super) static HPEXPIRE: Command = Command {
     name: "hpexpire",
+    syntax: Syntax("key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
     summary: "Set expiry for hash field using relative time to expire (milliseconds)",
@@ -37,6 +40,7 @@ pub(super) static HPEXPIRE: Command = Command {
 
 pub(super) static HEXPIREAT: Command = Command {
     name: "hexpireat",
+    syntax: Syntax("key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
     summary: "Set expiry for hash field using an absolute Unix timestamp (seconds)",
@@ -46,6 +50,7 @@ pub(super) static HEXPIREAT: Command = Command {
 
 pub(super) static HPEXPIREAT: Command = Command {
     name: "hpexpireat",
+    syntax: Syntax("key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
     summary: "Set expiry for hash field using an absolute Unix timestamp (milliseconds)",
@@ -56,6 +61,7 @@ pub(super) static HPEXPIREAT: Command = Command {
 pub(super) static HPERSIST: Command = Command {
     name: "hpersist",
     arity: -5,
+    syntax: Syntax("key FIELDS numfields field [field ...]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
     summary: "Removes the expiration time for each specified field",

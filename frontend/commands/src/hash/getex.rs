@@ -1,15 +1,20 @@
-//! `HGETEX key [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds |
-//! PERSIST] FIELDS numfields field [field …]`, `HGETDEL key FIELDS numfields field [field …]`
+//! The commands HGETEX and HGETDEL.
 
 use bytes::Bytes;
 use tercet_common::value::Field;
 
 use super::fields::{BAD_COUNT, Expiry, next_fields, options_first};
-use crate::{Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+};
 
 pub(super) static HGETEX: Command = Command {
     name: "hgetex",
     arity: -5,
+    syntax: Syntax(
+        "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds \
+         | PERSIST] FIELDS numfields field [field ...]",
+    ),
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
     tips: Tips::None,
@@ -26,6 +31,7 @@ pub(super) static HGETEX: Command = Command {
 
 pub(super) static HGETDEL: Command = Command {
     name: "hgetdel",
+    syntax: Syntax("key FIELDS numfields field [field ...]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE)]),
     tips: Tips::None,
     summary: "Returns the value of a field and deletes it from the hash.",

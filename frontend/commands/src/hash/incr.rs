@@ -1,4 +1,4 @@
-//! `HINCRBY key field increment`, `HINCRBYFLOAT key field increment`
+//! The commands HINCRBY and HINCRBYFLOAT.
 
 use bytes::Bytes;
 use tercet_common::value::Field;
@@ -6,13 +6,14 @@ use tercet_common::value::Field;
 use super::read::field;
 use crate::decimal::{Decimal, Parsed};
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, View,
-    parse_i64,
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+    View, parse_i64,
 };
 
 pub(super) static HINCRBY: Command = Command {
     name: "hincrby",
     arity: 4,
+    syntax: Syntax("key field increment"),
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
     tips: Tips::None,
@@ -30,6 +31,7 @@ pub(super) static HINCRBY: Command = Command {
 
 pub(super) static HINCRBYFLOAT: Command = Command {
     name: "hincrbyfloat",
+    syntax: Syntax("key field increment:double"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
     tips: Tips::None,
     summary: "Increments the floating point value of a field by a number. Uses 0 as initial value if the \

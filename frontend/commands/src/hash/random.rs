@@ -1,12 +1,15 @@
-//! `HRANDFIELD key [count [WITHVALUES]]`
+//! The command HRANDFIELD.
 
 use super::read::pair;
 use crate::draw::{OUT_OF_RANGE, draw, next_count};
-use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+};
 
 pub(super) static HRANDFIELD: Command = Command {
     name: "hrandfield",
     arity: -2,
+    syntax: Syntax("key [count [WITHVALUES]]"),
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,

@@ -1,14 +1,16 @@
-//! `HGET key field`, `HMGET key field [field …]`, `HGETALL key`, `HKEYS key`, `HVALS key`,
-//! `HLEN key`, `HSTRLEN key field`, `HEXISTS key field`
+//! The commands HGET, HMGET, HGETALL, HKEYS, HVALS, HLEN, HSTRLEN and HEXISTS.
 
 use bytes::Bytes;
 use tercet_common::value::Field;
 
-use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, View};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View,
+};
 
 pub(super) static HGET: Command = Command {
     name: "hget",
     arity: 3,
+    syntax: Syntax("key field"),
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
@@ -25,6 +27,7 @@ pub(super) static HGET: Command = Command {
 
 pub(super) static HSTRLEN: Command = Command {
     name: "hstrlen",
+    syntax: Syntax("key field"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::INSPECT)]),
     tips: Tips::None,
     summary: "Returns the length of the value of a field.",
@@ -35,6 +38,7 @@ pub(super) static HSTRLEN: Command = Command {
 
 pub(super) static HEXISTS: Command = Command {
     name: "hexists",
+    syntax: Syntax("key field"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::INSPECT)]),
     tips: Tips::None,
     summary: "Determines whether a field exists in a hash.",
@@ -45,6 +49,7 @@ pub(super) static HEXISTS: Command = Command {
 pub(super) static HMGET: Command = Command {
     name: "hmget",
     arity: -3,
+    syntax: Syntax("key field [field ...]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the values of all fields in a hash.",
@@ -56,6 +61,7 @@ pub(super) static HMGET: Command = Command {
 pub(super) static HLEN: Command = Command {
     name: "hlen",
     arity: 2,
+    syntax: Syntax("key"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::INSPECT)]),
     tips: Tips::None,
     summary: "Returns the number of fields in a hash.",
@@ -66,6 +72,7 @@ pub(super) static HLEN: Command = Command {
 pub(super) static HGETALL: Command = Command {
     name: "hgetall",
     arity: 2,
+    syntax: Syntax("key"),
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
@@ -77,6 +84,7 @@ pub(super) static HGETALL: Command = Command {
 
 pub(super) static HKEYS: Command = Command {
     name: "hkeys",
+    syntax: Syntax("key"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns all fields in a hash.",
@@ -86,6 +94,7 @@ pub(super) static HKEYS: Command = Command {
 
 pub(super) static HVALS: Command = Command {
     name: "hvals",
+    syntax: Syntax("key"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns all values in a hash.",

@@ -1,14 +1,15 @@
-//! `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
+//! The command HSCAN.
 
 use tercet_common::value::Scan;
 
 use super::read::pair;
 use crate::scan::{Options, next_cursor, page};
-use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Tips};
+use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Syntax, Tips};
 
 pub(super) static HSCAN: Command = Command {
     name: "hscan",
     arity: -3,
+    syntax: Syntax("key cursor [MATCH pattern] [COUNT count] [NOVALUES]"),
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,

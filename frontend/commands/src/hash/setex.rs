@@ -1,5 +1,4 @@
-//! `HSETEX key [NX | XX] [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT
-//! unix-milliseconds | KEEPTTL] FIELDS numfields field value [field value …]`
+//! The command HSETEX.
 
 use bytes::Bytes;
 use tercet_common::value::Field;
@@ -8,13 +7,17 @@ use super::fields::{Expiry, options_first};
 use super::read::field;
 use crate::string::take_presence;
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips,
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
     parse_i64, quoted, wrong_arity,
 };
 
 pub(super) static HSETEX: Command = Command {
     name: "hsetex",
     arity: -6,
+    syntax: Syntax(
+        "key [NX | XX] [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds \
+         | PXAT unix-time-milliseconds | KEEPTTL] FIELDS numfields field value [field value ...]",
+    ),
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,

@@ -1,15 +1,18 @@
-//! `HTTL key FIELDS numfields field [field …]`, and `HPTTL`, `HEXPIRETIME`, `HPEXPIRETIME`
+//! The commands HTTL, HPTTL, HEXPIRETIME and HPEXPIRETIME.
 
 use bytes::Bytes;
 
 use super::fields::{BAD_COUNT, next_fields};
 use super::read::field;
 use crate::ttl::{Base, Unit};
-use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+};
 
 pub(super) static HTTL: Command = Command {
     name: "httl",
     arity: -5,
+    syntax: Syntax("key FIELDS numfields field [field ...]"),
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
@@ -26,6 +29,7 @@ pub(super) static HTTL: Command = Command {
 
 pub(super) static HPTTL: Command = Command {
     name: "hpttl",
+    syntax: Syntax("key FIELDS numfields field [field ...]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the TTL in milliseconds of a hash field.",
@@ -35,6 +39,7 @@ pub(super) static HPTTL: Command = Command {
 
 pub(super) static HEXPIRETIME: Command = Command {
     name: "hexpiretime",
+    syntax: Syntax("key FIELDS numfields field [field ...]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the expiration time of a hash field as a Unix timestamp, in seconds.",
@@ -44,6 +49,7 @@ pub(super) static HEXPIRETIME: Command = Command {
 
 pub(super) static HPEXPIRETIME: Command = Command {
     name: "hpexpiretime",
+    syntax: Syntax("key FIELDS numfields field [field ...]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the expiration time of a hash field as a Unix timestamp, in msec.",

@@ -1,14 +1,17 @@
-//! `PFADD key [element …]`
+//! The command PFADD.
 
 use tercet_common::Value;
 
 use super::estimate::place;
 use super::sketch::{Sketch, raise_in_place};
-use crate::{Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+};
 
 pub(super) static PFADD: Command = Command {
     name: "pfadd",
     arity: -2,
+    syntax: Syntax("key [element ...]"),
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::GROW)]),
     tips: Tips::None,

@@ -1,14 +1,15 @@
-//! `PFCOUNT key [key …]`
+//! The command PFCOUNT.
 
 use super::estimate::{REGISTERS, estimate};
 use crate::{
     Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Property, Reply,
-    Tips, View,
+    Syntax, Tips, View,
 };
 
 pub(super) static PFCOUNT: Command = Command {
     name: "pfcount",
     arity: -2,
+    syntax: Syntax("key [key ...]"),
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::range(1, -1, KeyFlags::READ_REWRITE).noting(
         "RW because it may change the internal representation of the key, and propagate to replicas",

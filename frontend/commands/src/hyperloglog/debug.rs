@@ -1,4 +1,4 @@
-//! `PFDEBUG GETREG|DECODE|ENCODING|TODENSE key`
+//! The command PFDEBUG.
 
 use tercet_common::Value;
 
@@ -6,12 +6,14 @@ use super::estimate::REGISTERS;
 use super::sketch::{Encoding, Sketch};
 use super::sparse::Run;
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, View, quoted,
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View,
+    quoted,
 };
 
 pub(super) static PFDEBUG: Command = Command {
     name: "pfdebug",
     arity: 3,
+    syntax: Syntax("<GETREG | DECODE | ENCODING | TODENSE> key"),
     flags: &[Flag::Write, Flag::DenyOom, Flag::Admin],
     keys: Keys(&[KeySpec::at(2, KeyFlags::READ_REWRITE)]),
     tips: Tips::None,

@@ -1,4 +1,4 @@
-//! `PFMERGE destination [source …]`
+//! The command PFMERGE.
 
 use tercet_common::Value;
 
@@ -6,12 +6,13 @@ use super::estimate::REGISTERS;
 use super::sketch::{Encoding, Sketch};
 use crate::{
     Access, Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply,
-    Tips, View,
+    Syntax, Tips, View,
 };
 
 pub(super) static PFMERGE: Command = Command {
     name: "pfmerge",
     arity: -2,
+    syntax: Syntax("destination [source ...]"),
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_GROW), KeySpec::range(2, -1, KeyFlags::READ)]),
     tips: Tips::None,

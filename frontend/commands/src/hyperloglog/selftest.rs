@@ -2,11 +2,12 @@
 
 use super::estimate::{REGISTERS, estimate, place};
 use super::sketch::{Encoding, Sketch};
-use crate::{Args, Call, Category, Command, CommandError, Flag, Keys, Reply, Tips};
+use crate::{Args, Call, Category, Command, CommandError, Flag, Keys, Reply, Syntax, Tips};
 
 pub(super) static PFSELFTEST: Command = Command {
     name: "pfselftest",
     arity: 1,
+    syntax: Syntax::NONE,
     flags: &[Flag::Admin],
     keys: Keys::NONE,
     tips: Tips::None,

@@ -1,6 +1,4 @@
-//! `JSON.ARRAPPEND key path value [value ...]`, `JSON.ARRINSERT key path index value [value ...]`,
-//! `JSON.ARRINDEX key path value [start [stop]]`, `JSON.ARRPOP key [FORMAT format] [path [index]]`,
-//! `JSON.ARRTRIM key path start stop`
+//! The commands JSON.ARRAPPEND, JSON.ARRINSERT, JSON.ARRINDEX, JSON.ARRPOP and JSON.ARRTRIM.
 
 use tercet_common::value::json::{Child, Kind, Node};
 
@@ -9,12 +7,15 @@ use super::equal::{Numbers, equal};
 use super::inspect::Inspection;
 use super::path::Path;
 use super::render::{Format, Layout, NEEDS_RESP3};
-use super::{GROW, NO_ARRAY, NO_PATH, READ, WRITE, error, next_integer, operand, value, wrong_kind};
-use crate::{Args, Call, Command, CommandError, KeyFlags, KeySpec, Keys, Reply, Tips, View};
+use super::{
+    GROW, NO_ARRAY, NO_PATH, READ, WRITE, error, next_integer, operand, value, wrong_kind,
+};
+use crate::{Args, Call, Command, CommandError, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View};
 
 pub(super) static ARRAPPEND: Command = Command {
     name: "json.arrappend",
     arity: -3,
+    syntax: Syntax("key path value [value ...]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
     summary: "Appends values to the JSON arrays at a path.",
@@ -25,6 +26,7 @@ pub(super) static ARRAPPEND: Command = Command {
 pub(super) static ARRINSERT: Command = Command {
     name: "json.arrinsert",
     arity: -5,
+    syntax: Syntax("key path index value [value ...]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
     summary: "Inserts values before an index in the JSON arrays at a path.",
@@ -35,6 +37,7 @@ pub(super) static ARRINSERT: Command = Command {
 pub(super) static ARRINDEX: Command = Command {
     name: "json.arrindex",
     arity: -4,
+    syntax: Syntax("key path value [start [stop]]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the first index of a value in the JSON arrays at a path.",
@@ -44,6 +47,7 @@ pub(super) static ARRINDEX: Command = Command {
 
 pub(super) static ARRPOP: Command = Command {
     name: "json.arrpop",
+    syntax: Syntax("key [FORMAT <STRINGS | EXPAND1 | EXPAND>] [path [index]]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE)]),
     tips: Tips::None,
     summary: "Removes and returns an item of the JSON arrays at a path, by default the last.",
@@ -54,6 +58,7 @@ pub(super) static ARRPOP: Command = Command {
 pub(super) static ARRTRIM: Command = Command {
     name: "json.arrtrim",
     arity: 5,
+    syntax: Syntax("key path start stop"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
     summary: "Trims the JSON arrays at a path to a range of items.",

@@ -1,4 +1,4 @@
-//! `JSON.DEL key [path]`, its alias `JSON.FORGET`, and `JSON.CLEAR key [path]`
+//! JSON.DEL, its alias JSON.FORGET, and JSON.CLEAR.
 
 use tercet_common::value::json::{Kind, Text};
 
@@ -6,10 +6,12 @@ use super::WRITE;
 use super::budget::Budget;
 use super::editor::edit;
 use super::path::{Path, outermost};
-use crate::{Args, Call, Command, CommandError, Event, KeyFlags, KeySpec, Keys, Reply, Tips};
+use super::{WRITE};
+use crate::{Args, Call, Command, CommandError, Event, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static DEL: Command = Command {
     name: "json.del",
+    syntax: Syntax("key [path]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
     summary: "Deletes the JSON values at a path. Deletes the key if nothing is left in the root.",
@@ -17,11 +19,17 @@ pub(super) static DEL: Command = Command {
     ..WRITE
 };
 
-pub(super) static FORGET: Command =
-    Command { name: "json.forget", keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]), tips: Tips::None, ..DEL };
+pub(super) static FORGET: Command = Command {
+    name: "json.forget",
+    syntax: Syntax("key [path]"),
+    keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
+    tips: Tips::None,
+    ..DEL
+};
 
 pub(super) static CLEAR: Command = Command {
     name: "json.clear",
+    syntax: Syntax("key [path]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
     summary: "Empties the arrays and objects at a path, and sets numbers to 0.",

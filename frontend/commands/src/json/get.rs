@@ -1,5 +1,4 @@
-//! `JSON.GET key [INDENT text] [NEWLINE text] [SPACE text] [FORMAT format] [path ...]`,
-//! `JSON.MGET key [key ...] path`, `JSON.RESP key [path]`
+//! The commands JSON.GET, JSON.MGET and JSON.RESP.
 
 use hashbrown::HashSet;
 use tercet_common::value::json::{Child, Json, Kind, Text};
@@ -9,10 +8,14 @@ use super::inspect::Inspection;
 use super::path::{Path, Query};
 use super::render::{Format, Layout, NEEDS_RESP3, Style, array_of, expand};
 use super::{NO_PATH, READ};
-use crate::{Args, Call, Command, CommandError, KeyFlags, KeySpec, KeyUse, Keys, Reply, Tips};
+use crate::{Args, Call, Command, CommandError, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax, Tips};
 
 pub(super) static GET: Command = Command {
     name: "json.get",
+    syntax: Syntax(
+        "key [INDENT indent] [NEWLINE newline] [SPACE space] [NOESCAPE] \
+         [FORMAT <STRING | EXPAND1 | EXPAND>] [path ...]",
+    ),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the JSON values at one or more paths.",
@@ -23,6 +26,7 @@ pub(super) static GET: Command = Command {
 pub(super) static MGET: Command = Command {
     name: "json.mget",
     arity: -3,
+    syntax: Syntax("key [key ...] path"),
     keys: Keys(&[KeySpec::range(1, -2, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the JSON values at a path in each of several keys.",
@@ -32,6 +36,7 @@ pub(super) static MGET: Command = Command {
 
 pub(super) static RESP: Command = Command {
     name: "json.resp",
+    syntax: Syntax("key [path]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the JSON values at a path as nested arrays.",

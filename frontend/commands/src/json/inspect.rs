@@ -1,6 +1,5 @@
-//! `JSON.TYPE key [path]`, and likewise `JSON.STRLEN`, `JSON.ARRLEN`, `JSON.OBJLEN`, `JSON.OBJKEYS` and
-//! `JSON.DEBUG MEMORY`. They differ in how they answer for a missing key, a missing value and a value of
-//! another kind.
+//! JSON.TYPE, and likewise JSON.STRLEN, JSON.ARRLEN, JSON.OBJLEN, JSON.OBJKEYS and JSON.DEBUG MEMORY. They differ
+//! in how they answer for a missing key, a missing value and a value of another kind.
 
 use tercet_common::value::json::{Json, Kind, Node};
 
@@ -9,10 +8,13 @@ use super::path::Path;
 use super::render::scalar;
 use super::{NO_ARRAY, NO_KEY, NO_OBJECT, NO_PATH, READ, wrong_kind};
 use crate::help::{HELP, help};
-use crate::{Args, Call, Command, CommandError, KeyFlags, KeySpec, Keys, Property, Reply, Tips, View};
+use crate::{
+    Args, Call, Command, CommandError, KeyFlags, KeySpec, Keys, Property, Reply, Syntax, Tips, View,
+};
 
 pub(super) static TYPE: Command = Command {
     name: "json.type",
+    syntax: Syntax("key [path]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the types of the JSON values at a path.",
@@ -22,6 +24,7 @@ pub(super) static TYPE: Command = Command {
 
 pub(super) static STRLEN: Command = Command {
     name: "json.strlen",
+    syntax: Syntax("key [path]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the lengths in bytes of the JSON strings at a path.",
@@ -39,6 +42,7 @@ pub(super) static STRLEN: Command = Command {
 
 pub(super) static ARRLEN: Command = Command {
     name: "json.arrlen",
+    syntax: Syntax("key [path]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the lengths of the JSON arrays at a path.",
@@ -51,6 +55,7 @@ pub(super) static ARRLEN: Command = Command {
 
 pub(super) static OBJLEN: Command = Command {
     name: "json.objlen",
+    syntax: Syntax("key [path]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the numbers of members of the JSON objects at a path.",
@@ -67,6 +72,7 @@ pub(super) static OBJLEN: Command = Command {
 
 pub(super) static OBJKEYS: Command = Command {
     name: "json.objkeys",
+    syntax: Syntax("key [path]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the names of the members of the JSON objects at a path.",
@@ -79,6 +85,7 @@ pub(super) static OBJKEYS: Command = Command {
 
 pub(super) static DEBUG: Command = Command {
     name: "json.debug",
+    syntax: Syntax::NONE,
     flags: &[],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -90,6 +97,7 @@ pub(super) static DEBUG: Command = Command {
         &Command {
             name: "memory",
             arity: -3,
+            syntax: Syntax("key [path]"),
             keys: Keys(&[KeySpec::at(2, KeyFlags::READ)]),
             tips: Tips::None,
             summary: "Returns the sizes of the JSON values at a path.",

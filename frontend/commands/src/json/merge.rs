@@ -1,4 +1,4 @@
-//! `JSON.MERGE key path value`: JSON Merge Patch (RFC 7396).
+//! JSON.MERGE: JSON Merge Patch (RFC 7396).
 
 use tercet_common::value::json::{Child, Kind, Text};
 
@@ -7,11 +7,12 @@ use super::editor::{Editor, edit};
 use super::path::{Location, Path};
 use super::set::{add, create, input_format};
 use super::{GROW, value};
-use crate::{Args, Call, Command, CommandError, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{Args, Call, Command, CommandError, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static MERGE: Command = Command {
     name: "json.merge",
     arity: -4,
+    syntax: Syntax("key path value [FORMAT <JSON | STRING>]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
     summary: "Merges a JSON value into the values at a path. A null removes a member.",

@@ -25,7 +25,7 @@ use tercet_common::value::json::Text;
 
 pub use self::equal::are_equal;
 pub use self::path::ParsedPath;
-use super::{Args, Category, Command, CommandError, Flag, Keys, Tips, parse_i64};
+use super::{Args, Category, Command, CommandError, Flag, Keys, Syntax, Tips, parse_i64};
 
 /// The name under which Redis lists its JSON module.
 pub const MODULE_NAME: &str = "ReJSON";
@@ -66,6 +66,7 @@ pub static COMMANDS: &[&Command] = &[
 static READ: Command = Command {
     name: "",
     arity: -2,
+    syntax: Syntax::NONE,
     flags: &[Flag::ReadOnly],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -79,9 +80,15 @@ static READ: Command = Command {
     subcommands: &[],
     run: None,
 };
-static WRITE: Command = Command { flags: &[Flag::Write], keys: Keys::NONE, tips: Tips::None, ..READ };
-static GROW: Command =
-    Command { flags: &[Flag::Write, Flag::DenyOom], keys: Keys::NONE, tips: Tips::None, ..READ };
+static WRITE: Command =
+    Command { syntax: Syntax::NONE, flags: &[Flag::Write], keys: Keys::NONE, tips: Tips::None, ..READ };
+static GROW: Command = Command {
+    syntax: Syntax::NONE,
+    flags: &[Flag::Write, Flag::DenyOom],
+    keys: Keys::NONE,
+    tips: Tips::None,
+    ..READ
+};
 
 const fn error(text: &'static str) -> CommandError {
     CommandError::Text(Cow::Borrowed(text))

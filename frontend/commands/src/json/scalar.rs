@@ -1,5 +1,4 @@
-//! `JSON.NUMINCRBY key path number`, and likewise `JSON.NUMMULTBY` and `JSON.NUMPOWBY`;
-//! `JSON.TOGGLE key path`; `JSON.STRAPPEND key [path] string`
+//! JSON.NUMINCRBY, and likewise JSON.NUMMULTBY and JSON.NUMPOWBY; JSON.TOGGLE; JSON.STRAPPEND.
 
 use std::cell::LazyCell;
 
@@ -9,11 +8,12 @@ use super::editor::{edit_each, replies};
 use super::path::Path;
 use super::render::{array_of, scalar};
 use super::{GROW, WRITE, error, operand, wrong_kind};
-use crate::{Args, Call, Command, CommandError, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{Args, Call, Command, CommandError, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static NUMINCRBY: Command = Command {
     name: "json.numincrby",
     arity: 4,
+    syntax: Syntax("key path number"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
     tips: Tips::None,
     summary: "Adds to the JSON numbers at a path.",
@@ -23,6 +23,7 @@ pub(super) static NUMINCRBY: Command = Command {
 
 pub(super) static NUMMULTBY: Command = Command {
     name: "json.nummultby",
+    syntax: Syntax("key path number"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
     tips: Tips::None,
     summary: "Multiplies the JSON numbers at a path.",
@@ -32,6 +33,7 @@ pub(super) static NUMMULTBY: Command = Command {
 
 pub(super) static NUMPOWBY: Command = Command {
     name: "json.numpowby",
+    syntax: Syntax("key path number"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
     tips: Tips::None,
     summary: "Raises the JSON numbers at a path to a power.",
@@ -42,6 +44,7 @@ pub(super) static NUMPOWBY: Command = Command {
 pub(super) static TOGGLE: Command = Command {
     name: "json.toggle",
     arity: 3,
+    syntax: Syntax("key path"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
     tips: Tips::None,
     summary: "Negates the JSON booleans at a path.",
@@ -52,6 +55,7 @@ pub(super) static TOGGLE: Command = Command {
 pub(super) static STRAPPEND: Command = Command {
     name: "json.strappend",
     arity: -3,
+    syntax: Syntax("key [path] value"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
     summary: "Appends to the JSON strings at a path.",

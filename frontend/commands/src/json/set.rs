@@ -1,4 +1,4 @@
-//! `JSON.SET key path value [NX | XX] [FPHA type]`, `JSON.MSET key path value [key path value ...]`
+//! The commands JSON.SET and JSON.MSET.
 
 use hashbrown::HashMap;
 use tercet_common::Value;
@@ -8,11 +8,14 @@ use super::budget::Budget;
 use super::editor::{Editor, check_len, edit};
 use super::path::{LastStep, Path, Query, outermost};
 use super::{GROW, error, value};
-use crate::{Args, Call, Command, CommandError, Event, KeyFlags, KeySpec, KeyUse, Keys, Reply, Tips, View};
+use crate::{
+    Args, Call, Command, CommandError, Event, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax, Tips, View,
+};
 
 pub(super) static SET: Command = Command {
     name: "json.set",
     arity: -4,
+    syntax: Syntax("key path value [NX | XX] [FORMAT <JSON | STRING>] [FPHA <BF16 | FP16 | FP32 | FP64>]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
     summary: "Sets the JSON values at a path, or adds a member to an object.",
@@ -24,6 +27,7 @@ pub(super) static SET: Command = Command {
 
 pub(super) static MSET: Command = Command {
     name: "json.mset",
+    syntax: Syntax("key path value [key path value ...]"),
     keys: Keys(&[KeySpec::every(3, KeyFlags::CHANGE)]),
     tips: Tips::None,
     summary: "Atomically sets JSON values in one or more keys.",

@@ -1,18 +1,17 @@
-//! `BLPOP key [key …] timeout`, `BRPOP key [key …] timeout`, `BLMPOP timeout numkeys key [key …]
-//! <LEFT | RIGHT> [COUNT count]`, `BLMOVE source destination <LEFT | RIGHT> <LEFT | RIGHT>
-//! timeout`, `BRPOPLPUSH source destination timeout`
+//! The commands BLPOP, BRPOP, BLMPOP, BLMOVE and BRPOPLPUSH.
 
 use super::pop::{lmpop, pop_first};
 use super::{End, lmove};
 use crate::wait::next_seconds;
 use crate::{
-    Args, Awaited, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Tips,
-    Wait,
+    Args, Awaited, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply,
+    Syntax, Tips, Wait,
 };
 
 pub(super) static BLPOP: Command = Command {
     name: "blpop",
     arity: -3,
+    syntax: Syntax("key [key ...] timeout"),
     flags: &[Flag::Write, Flag::NoScript, Flag::Blocking],
     keys: Keys(&[KeySpec::range(1, -2, KeyFlags::READ_REMOVE)]),
     tips: Tips::None,
@@ -30,6 +29,7 @@ pub(super) static BLPOP: Command = Command {
 
 pub(super) static BRPOP: Command = Command {
     name: "brpop",
+    syntax: Syntax("key [key ...] timeout"),
     keys: Keys(&[KeySpec::range(1, -2, KeyFlags::READ_REMOVE)]),
     tips: Tips::None,
     summary: "Removes and returns the last element in a list. Blocks until an element is available \
@@ -41,6 +41,7 @@ pub(super) static BRPOP: Command = Command {
 pub(super) static BLMPOP: Command = Command {
     name: "blmpop",
     arity: -5,
+    syntax: Syntax("timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]"),
     flags: &[Flag::Write, Flag::Blocking, Flag::MovableKeys],
     keys: Keys(&[KeySpec::counted(2, KeyFlags::READ_REMOVE)]),
     tips: Tips::None,
@@ -55,6 +56,7 @@ pub(super) static BLMPOP: Command = Command {
 pub(super) static BLMOVE: Command = Command {
     name: "blmove",
     arity: 6,
+    syntax: Syntax("source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout"),
     flags: &[Flag::Write, Flag::DenyOom, Flag::NoScript, Flag::Blocking],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE), KeySpec::at(2, KeyFlags::GROW)]),
     tips: Tips::None,
@@ -69,6 +71,7 @@ pub(super) static BLMOVE: Command = Command {
 pub(super) static BRPOPLPUSH: Command = Command {
     name: "brpoplpush",
     arity: 4,
+    syntax: Syntax("source destination timeout"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE), KeySpec::at(2, KeyFlags::GROW)]),
     tips: Tips::None,
     summary: "Pops an element from a list, pushes it to another list and returns it. Block until an element \

@@ -1,13 +1,14 @@
-//! `LSET key index element`, `LINSERT key <BEFORE | AFTER> pivot element`, `LREM key count element`
+//! The commands LSET, LINSERT and LREM.
 
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, index,
-    parse_i64,
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+    index, parse_i64,
 };
 
 pub(super) static LSET: Command = Command {
     name: "lset",
     arity: 4,
+    syntax: Syntax("key index element"),
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
@@ -26,6 +27,7 @@ pub(super) static LSET: Command = Command {
 pub(super) static LINSERT: Command = Command {
     name: "linsert",
     arity: 5,
+    syntax: Syntax("key <BEFORE | AFTER> pivot element"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::GROW)]),
     tips: Tips::None,
     summary: "Inserts an element before or after another element in a list.",
@@ -39,6 +41,7 @@ pub(super) static LINSERT: Command = Command {
 
 pub(super) static LREM: Command = Command {
     name: "lrem",
+    syntax: Syntax("key count element"),
     flags: &[Flag::Write],
     keys: Keys(&[KeySpec::at(1, KeyFlags::SHRINK)]),
     tips: Tips::None,

@@ -1,17 +1,18 @@
-//! `LMOVE source destination <LEFT | RIGHT> <LEFT | RIGHT>`, `RPOPLPUSH source destination`
+//! The commands LMOVE and RPOPLPUSH.
 
 use bytes::Bytes;
 
 use super::End;
 use crate::wait::next_seconds;
 use crate::{
-    Args, Awaited, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Tips,
-    View, Wait,
+    Args, Awaited, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply,
+    Syntax, Tips, View, Wait,
 };
 
 pub(super) static LMOVE: Command = Command {
     name: "lmove",
     arity: 5,
+    syntax: Syntax("source destination <LEFT | RIGHT> <LEFT | RIGHT>"),
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE), KeySpec::at(2, KeyFlags::GROW)]),
     tips: Tips::None,
@@ -30,6 +31,7 @@ pub(super) static LMOVE: Command = Command {
 pub(super) static RPOPLPUSH: Command = Command {
     name: "rpoplpush",
     arity: 3,
+    syntax: Syntax("source destination"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE), KeySpec::at(2, KeyFlags::GROW)]),
     tips: Tips::None,
     summary: "Returns the last element of a list after removing and pushing it to another list. Deletes the \

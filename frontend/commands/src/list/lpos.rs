@@ -1,13 +1,16 @@
-//! `LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len]`
+//! The command LPOS.
 
 use bytes::Bytes;
 use tercet_common::value::List;
 
-use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+};
 
 pub(super) static LPOS: Command = Command {
     name: "lpos",
     arity: -3,
+    syntax: Syntax("key element [RANK rank] [COUNT count] [MAXLEN length]"),
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,

@@ -1,16 +1,17 @@
-//! `LPOP key [count]`, `RPOP key [count]`,
-//! `LMPOP numkeys key [key ...] <LEFT | RIGHT> [COUNT count]`
+//! The commands LPOP, RPOP and LMPOP.
 
 use bytes::Bytes;
 
 use super::End;
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Tips, View,
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax, Tips,
+    View,
 };
 
 pub(super) static LPOP: Command = Command {
     name: "lpop",
     arity: -2,
+    syntax: Syntax("key [count]"),
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE)]),
     tips: Tips::None,
@@ -28,6 +29,7 @@ pub(super) static LPOP: Command = Command {
 
 pub(super) static RPOP: Command = Command {
     name: "rpop",
+    syntax: Syntax("key [count]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE)]),
     tips: Tips::None,
     summary: "Returns and removes the last elements of a list. Deletes the list if the last element was \
@@ -39,6 +41,7 @@ pub(super) static RPOP: Command = Command {
 pub(super) static LMPOP: Command = Command {
     name: "lmpop",
     arity: -4,
+    syntax: Syntax("numkeys key [key ...] <LEFT | RIGHT> [COUNT count]"),
     flags: &[Flag::Write, Flag::MovableKeys],
     keys: Keys(&[KeySpec::counted(1, KeyFlags::READ_REMOVE)]),
     tips: Tips::None,

@@ -1,7 +1,9 @@
-//! `LPUSH key element [element ...]`, `RPUSH`, and `LPUSHX`, `RPUSHX` for lists that exist.
+//! LPUSH, RPUSH, and LPUSHX, RPUSHX for lists that exist.
 
 use super::End;
-use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+};
 
 const COMPLEXITY: &str = "O(1) for each element added, so O(N) to add N elements when the command is \
                           called with multiple arguments.";
@@ -9,6 +11,7 @@ const COMPLEXITY: &str = "O(1) for each element added, so O(N) to add N elements
 pub(super) static LPUSH: Command = Command {
     name: "lpush",
     arity: -3,
+    syntax: Syntax("key element [element ...]"),
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::GROW)]),
     tips: Tips::None,
@@ -25,6 +28,7 @@ pub(super) static LPUSH: Command = Command {
 
 pub(super) static RPUSH: Command = Command {
     name: "rpush",
+    syntax: Syntax("key element [element ...]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::GROW)]),
     tips: Tips::None,
     summary: "Appends one or more elements to a list. Creates the key if it doesn't exist.",
@@ -34,6 +38,7 @@ pub(super) static RPUSH: Command = Command {
 
 pub(super) static LPUSHX: Command = Command {
     name: "lpushx",
+    syntax: Syntax("key element [element ...]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::GROW)]),
     tips: Tips::None,
     summary: "Prepends one or more elements to a list only when the list exists.",
@@ -44,6 +49,7 @@ pub(super) static LPUSHX: Command = Command {
 
 pub(super) static RPUSHX: Command = Command {
     name: "rpushx",
+    syntax: Syntax("key element [element ...]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::GROW)]),
     tips: Tips::None,
     summary: "Appends an element to a list only when the list exists.",

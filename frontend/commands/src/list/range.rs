@@ -1,15 +1,16 @@
-//! `LLEN key`, `LINDEX key index`, `LRANGE key start stop`, `LTRIM key start stop`
+//! The commands LLEN, LINDEX, LRANGE and LTRIM.
 
 use tercet_common::value::List;
 
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, index,
-    parse_i64,
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+    index, parse_i64,
 };
 
 pub(super) static LLEN: Command = Command {
     name: "llen",
     arity: 2,
+    syntax: Syntax("key"),
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::INSPECT)]),
     tips: Tips::None,
@@ -27,6 +28,7 @@ pub(super) static LLEN: Command = Command {
 pub(super) static LINDEX: Command = Command {
     name: "lindex",
     arity: 3,
+    syntax: Syntax("key index"),
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
@@ -40,6 +42,7 @@ pub(super) static LINDEX: Command = Command {
 pub(super) static LRANGE: Command = Command {
     name: "lrange",
     arity: 4,
+    syntax: Syntax("key start stop"),
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
@@ -53,6 +56,7 @@ pub(super) static LRANGE: Command = Command {
 pub(super) static LTRIM: Command = Command {
     name: "ltrim",
     arity: 4,
+    syntax: Syntax("key start stop"),
     flags: &[Flag::Write],
     keys: Keys(&[KeySpec::at(1, KeyFlags::SHRINK)]),
     tips: Tips::None,

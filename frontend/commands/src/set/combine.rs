@@ -1,5 +1,4 @@
-//! `SINTER`, `SUNION` and `SDIFF key [key …]`, the same with `STORE destination key [key …]`, and
-//! `SINTERCARD numkeys key [key …] [LIMIT limit]`
+//! SINTER, SUNION and SDIFF, the same with STORE, and SINTERCARD.
 
 use std::ops::Range;
 
@@ -9,12 +8,13 @@ use tercet_common::value::Set;
 
 use crate::{
     Args, Call, Category, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply,
-    Tips, View,
+    Syntax, Tips, View,
 };
 
 pub(super) static SINTER: Command = Command {
     name: "sinter",
     arity: -2,
+    syntax: Syntax("key [key ...]"),
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::range(1, -1, KeyFlags::READ)]),
     tips: Tips::None,
@@ -33,6 +33,7 @@ pub(super) static SINTER: Command = Command {
 pub(super) static SINTERCARD: Command = Command {
     name: "sintercard",
     arity: -3,
+    syntax: Syntax("numkeys key [key ...] [LIMIT limit]"),
     flags: &[Flag::ReadOnly, Flag::MovableKeys],
     keys: Keys(&[KeySpec::counted(1, KeyFlags::READ)]),
     tips: Tips::None,
@@ -45,6 +46,7 @@ pub(super) static SINTERCARD: Command = Command {
 pub(super) static SINTERSTORE: Command = Command {
     name: "sinterstore",
     arity: -3,
+    syntax: Syntax("destination key [key ...]"),
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE), KeySpec::range(2, -1, KeyFlags::READ)]),
     tips: Tips::None,
@@ -55,6 +57,7 @@ pub(super) static SINTERSTORE: Command = Command {
 
 pub(super) static SUNION: Command = Command {
     name: "sunion",
+    syntax: Syntax("key [key ...]"),
     keys: Keys(&[KeySpec::range(1, -1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the union of multiple sets.",
@@ -65,6 +68,7 @@ pub(super) static SUNION: Command = Command {
 
 pub(super) static SUNIONSTORE: Command = Command {
     name: "sunionstore",
+    syntax: Syntax("destination key [key ...]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::REPLACE), KeySpec::range(2, -1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Stores the union of multiple sets in a key.",
@@ -75,6 +79,7 @@ pub(super) static SUNIONSTORE: Command = Command {
 
 pub(super) static SDIFF: Command = Command {
     name: "sdiff",
+    syntax: Syntax("key [key ...]"),
     keys: Keys(&[KeySpec::range(1, -1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the difference of multiple sets.",
@@ -84,6 +89,7 @@ pub(super) static SDIFF: Command = Command {
 
 pub(super) static SDIFFSTORE: Command = Command {
     name: "sdiffstore",
+    syntax: Syntax("destination key [key ...]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::REPLACE), KeySpec::range(2, -1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Stores the difference of multiple sets in a key.",

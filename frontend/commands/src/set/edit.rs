@@ -1,12 +1,14 @@
-//! `SADD key member [member …]`, `SREM key member [member …]`, `SMOVE source destination member`
+//! The commands SADD, SREM and SMOVE.
 
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Tips,
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax,
+    Tips,
 };
 
 pub(super) static SADD: Command = Command {
     name: "sadd",
     arity: -3,
+    syntax: Syntax("key member [member ...]"),
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::GROW)]),
     tips: Tips::None,
@@ -24,6 +26,7 @@ pub(super) static SADD: Command = Command {
 
 pub(super) static SREM: Command = Command {
     name: "srem",
+    syntax: Syntax("key member [member ...]"),
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::SHRINK)]),
     tips: Tips::None,
@@ -36,6 +39,7 @@ pub(super) static SREM: Command = Command {
 pub(super) static SMOVE: Command = Command {
     name: "smove",
     arity: 4,
+    syntax: Syntax("source destination member"),
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE), KeySpec::at(2, KeyFlags::GROW)]),
     tips: Tips::None,

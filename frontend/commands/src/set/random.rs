@@ -1,17 +1,18 @@
-//! `SPOP key [count]`, `SRANDMEMBER key [count]`
+//! The commands SPOP and SRANDMEMBER.
 
 use bytes::Bytes;
 use tercet_common::value::Set;
 
 use crate::draw::{draw, next_count, places};
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, View,
-    parse_i64,
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+    View, parse_i64,
 };
 
 pub(super) static SPOP: Command = Command {
     name: "spop",
     arity: -2,
+    syntax: Syntax("key [count]"),
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE)]),
     tips: Tips::None,
@@ -29,6 +30,7 @@ pub(super) static SPOP: Command = Command {
 
 pub(super) static SRANDMEMBER: Command = Command {
     name: "srandmember",
+    syntax: Syntax("key [count]"),
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,

@@ -1,12 +1,15 @@
-//! `SCARD key`, `SISMEMBER key member`, `SMISMEMBER key member [member …]`, `SMEMBERS key`
+//! The commands SCARD, SISMEMBER, SMISMEMBER and SMEMBERS.
 
 use tercet_common::value::Set;
 
-use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+};
 
 pub(super) static SCARD: Command = Command {
     name: "scard",
     arity: 2,
+    syntax: Syntax("key"),
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::INSPECT)]),
     tips: Tips::None,
@@ -24,6 +27,7 @@ pub(super) static SCARD: Command = Command {
 pub(super) static SISMEMBER: Command = Command {
     name: "sismember",
     arity: 3,
+    syntax: Syntax("key member"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::INSPECT)]),
     tips: Tips::None,
     summary: "Determines whether a member belongs to a set.",
@@ -34,6 +38,7 @@ pub(super) static SISMEMBER: Command = Command {
 pub(super) static SMISMEMBER: Command = Command {
     name: "smismember",
     arity: -3,
+    syntax: Syntax("key member [member ...]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Determines whether multiple members belong to a set.",
@@ -45,6 +50,7 @@ pub(super) static SMISMEMBER: Command = Command {
 
 pub(super) static SMEMBERS: Command = Command {
     name: "smembers",
+    syntax: Syntax("key"),
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,

@@ -1,13 +1,16 @@
-//! `SSCAN key cursor [MATCH pattern] [COUNT count]`
+//! The command SSCAN.
 
 use tercet_common::value::Scan;
 
 use crate::scan::{Options, next_cursor, page};
-use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+};
 
 pub(super) static SSCAN: Command = Command {
     name: "sscan",
     arity: -3,
+    syntax: Syntax("key cursor [MATCH pattern] [COUNT count]"),
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,

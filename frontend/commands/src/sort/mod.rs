@@ -1,5 +1,4 @@
-//! `SORT key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA]
-//! [STORE destination]`, and `SORT_RO` without `STORE`.
+//! SORT, and SORT_RO without `STORE`.
 
 mod order;
 mod pattern;
@@ -15,7 +14,7 @@ use self::order::Order;
 use self::pattern::Pattern;
 use super::{
     Access, Args, Call, Category, Command, CommandError, Entry, Event, Flag, KeyFlags, KeyPlace, KeySpec,
-    KeyUse, Keys, Property, Reply, Tips, View,
+    KeyUse, Keys, Property, Reply, Syntax, Tips, View,
 };
 
 /// The command table's rows for SORT and SORT_RO.
@@ -24,6 +23,9 @@ pub static COMMANDS: &[&Command] = &[&SORT, &SORT_RO];
 static SORT: Command = Command {
     name: "sort",
     arity: -2,
+    syntax: Syntax(
+        "key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA] [STORE destination]",
+    ),
     flags: &[Flag::Write, Flag::DenyOom, Flag::MovableKeys],
     keys: Keys(&[
         KeySpec::at(1, KeyFlags::READ),
@@ -45,6 +47,7 @@ static SORT: Command = Command {
 
 static SORT_RO: Command = Command {
     name: "sort_ro",
+    syntax: Syntax("key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA]"),
     flags: &[Flag::ReadOnly, Flag::MovableKeys],
     keys: Keys(&[
         KeySpec::at(1, KeyFlags::READ),

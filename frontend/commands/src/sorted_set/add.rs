@@ -1,16 +1,18 @@
-//! `ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]`, `ZINCRBY key
-//! increment member`
+//! The commands ZADD and ZINCRBY.
 
 use bytes::Bytes;
 use tercet_common::Key;
 use tercet_common::value::{Score, SortedSet};
 
 use super::parse_score;
-use crate::{Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+};
 
 pub(super) static ZADD: Command = Command {
     name: "zadd",
     arity: -4,
+    syntax: Syntax("key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]"),
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
@@ -29,6 +31,7 @@ pub(super) static ZADD: Command = Command {
 pub(super) static ZINCRBY: Command = Command {
     name: "zincrby",
     arity: 4,
+    syntax: Syntax("key increment:double member"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
     tips: Tips::None,
     summary: "Increments the score of a member in a sorted set.",

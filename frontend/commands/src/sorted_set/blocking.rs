@@ -1,16 +1,16 @@
-//! `BZPOPMIN key [key …] timeout`, `BZPOPMAX key [key …] timeout`,
-//! `BZMPOP timeout numkeys key [key …] MIN | MAX [COUNT count]`
+//! The commands BZPOPMIN, BZPOPMAX and BZMPOP.
 
 use super::pop::{End, multi_pop, pop_first};
 use crate::wait::next_seconds;
 use crate::{
-    Args, Awaited, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Tips,
-    Wait,
+    Args, Awaited, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply,
+    Syntax, Tips, Wait,
 };
 
 pub(super) static BZPOPMIN: Command = Command {
     name: "bzpopmin",
     arity: -3,
+    syntax: Syntax("key [key ...] timeout"),
     flags: &[Flag::Write, Flag::NoScript, Flag::Blocking, Flag::Fast],
     keys: Keys(&[KeySpec::range(1, -2, KeyFlags::READ_REMOVE)]),
     tips: Tips::None,
@@ -28,6 +28,7 @@ pub(super) static BZPOPMIN: Command = Command {
 
 pub(super) static BZPOPMAX: Command = Command {
     name: "bzpopmax",
+    syntax: Syntax("key [key ...] timeout"),
     keys: Keys(&[KeySpec::range(1, -2, KeyFlags::READ_REMOVE)]),
     tips: Tips::None,
     summary: "Removes and returns the member with the highest score from one or more sorted sets. Blocks \
@@ -39,6 +40,7 @@ pub(super) static BZPOPMAX: Command = Command {
 pub(super) static BZMPOP: Command = Command {
     name: "bzmpop",
     arity: -5,
+    syntax: Syntax("timeout numkeys key [key ...] <MIN | MAX> [COUNT count]"),
     flags: &[Flag::Write, Flag::Blocking, Flag::MovableKeys],
     keys: Keys(&[KeySpec::counted(2, KeyFlags::READ_REMOVE)]),
     tips: Tips::None,

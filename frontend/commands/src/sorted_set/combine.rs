@@ -1,12 +1,4 @@
-//! Unions, intersections and differences:
-//!
-//! ```text
-//! ZUNION numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]
-//! ZINTER numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]
-//! ZDIFF numkeys key [key ...] [WITHSCORES]
-//! ZINTERCARD numkeys key [key ...] [LIMIT limit]
-//! ZUNIONSTORE, ZINTERSTORE, ZDIFFSTORE destination numkeys …
-//! ```
+//! ZUNION, ZINTER, ZDIFF and their variants: unions, intersections and differences.
 
 use bytes::Bytes;
 use hashbrown::HashMap;
@@ -15,13 +7,17 @@ use tercet_common::value::{Score, Set, SortedSet};
 
 use super::{pair, store};
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Tips, View,
-    double,
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax, Tips,
+    View, double,
 };
 
 pub(super) static ZUNION: Command = Command {
     name: "zunion",
     arity: -3,
+    syntax: Syntax(
+        "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] \
+         [WITHSCORES]",
+    ),
     flags: &[Flag::ReadOnly, Flag::MovableKeys],
     keys: Keys(&[KeySpec::counted(1, KeyFlags::READ)]),
     tips: Tips::None,
@@ -39,6 +35,10 @@ pub(super) static ZUNION: Command = Command {
 
 pub(super) static ZINTER: Command = Command {
     name: "zinter",
+    syntax: Syntax(
+        "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] \
+         [WITHSCORES]",
+    ),
     keys: Keys(&[KeySpec::counted(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the intersect of multiple sorted sets.",
@@ -50,6 +50,7 @@ pub(super) static ZINTER: Command = Command {
 
 pub(super) static ZDIFF: Command = Command {
     name: "zdiff",
+    syntax: Syntax("numkeys key [key ...] [WITHSCORES]"),
     keys: Keys(&[KeySpec::counted(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the difference between multiple sorted sets.",
@@ -61,6 +62,7 @@ pub(super) static ZDIFF: Command = Command {
 
 pub(super) static ZINTERCARD: Command = Command {
     name: "zintercard",
+    syntax: Syntax("numkeys key [key ...] [LIMIT limit]"),
     keys: Keys(&[KeySpec::counted(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the number of members of the intersect of multiple sorted sets.",
@@ -74,6 +76,10 @@ pub(super) static ZINTERCARD: Command = Command {
 pub(super) static ZUNIONSTORE: Command = Command {
     name: "zunionstore",
     arity: -4,
+    syntax: Syntax(
+        "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] \
+         [AGGREGATE <SUM | MIN | MAX | COUNT>]",
+    ),
     flags: &[Flag::Write, Flag::DenyOom, Flag::MovableKeys],
     keys: Keys(&[KeySpec::at(1, KeyFlags::REPLACE), KeySpec::counted(2, KeyFlags::READ)]),
     tips: Tips::None,
@@ -85,6 +91,10 @@ pub(super) static ZUNIONSTORE: Command = Command {
 
 pub(super) static ZINTERSTORE: Command = Command {
     name: "zinterstore",
+    syntax: Syntax(
+        "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] \
+         [AGGREGATE <SUM | MIN | MAX | COUNT>]",
+    ),
     keys: Keys(&[KeySpec::at(1, KeyFlags::REPLACE), KeySpec::counted(2, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Stores the intersect of multiple sorted sets in a key.",
@@ -95,6 +105,7 @@ pub(super) static ZINTERSTORE: Command = Command {
 
 pub(super) static ZDIFFSTORE: Command = Command {
     name: "zdiffstore",
+    syntax: Syntax("destination numkeys key [key ...]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::REPLACE), KeySpec::counted(2, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Stores the difference of multiple sorted sets in a key.",

@@ -1,11 +1,14 @@
-//! `ZCARD key`, `ZCOUNT key min max`, `ZLEXCOUNT key min max`
+//! The commands ZCARD, ZCOUNT and ZLEXCOUNT.
 
 use super::bounds::{Bounds, By};
-use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+};
 
 pub(super) static ZCARD: Command = Command {
     name: "zcard",
     arity: 2,
+    syntax: Syntax("key"),
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::INSPECT)]),
     tips: Tips::None,
@@ -23,6 +26,7 @@ pub(super) static ZCARD: Command = Command {
 pub(super) static ZCOUNT: Command = Command {
     name: "zcount",
     arity: 4,
+    syntax: Syntax("key min max"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the count of members in a sorted set that have scores within a range.",
@@ -34,6 +38,7 @@ pub(super) static ZCOUNT: Command = Command {
 
 pub(super) static ZLEXCOUNT: Command = Command {
     name: "zlexcount",
+    syntax: Syntax("key min max"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the number of members in a sorted set within a lexicographical range.",

@@ -1,5 +1,4 @@
-//! `ZPOPMIN key [count]`, `ZPOPMAX key [count]`,
-//! `ZMPOP numkeys key [key ...] MIN | MAX [COUNT count]`
+//! The commands ZPOPMIN, ZPOPMAX and ZMPOP.
 
 use std::ops::Range;
 
@@ -8,13 +7,14 @@ use tercet_common::value::{Score, SortedSet};
 
 use super::pair;
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Tips,
-    View, parse_i64,
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax,
+    Tips, View, parse_i64,
 };
 
 pub(super) static ZPOPMIN: Command = Command {
     name: "zpopmin",
     arity: -2,
+    syntax: Syntax("key [count]"),
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE)]),
     tips: Tips::None,
@@ -33,6 +33,7 @@ pub(super) static ZPOPMIN: Command = Command {
 
 pub(super) static ZPOPMAX: Command = Command {
     name: "zpopmax",
+    syntax: Syntax("key [count]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE)]),
     tips: Tips::None,
     summary: "Returns the highest-scoring members from a sorted set after removing them. Deletes the sorted \
@@ -44,6 +45,7 @@ pub(super) static ZPOPMAX: Command = Command {
 pub(super) static ZMPOP: Command = Command {
     name: "zmpop",
     arity: -4,
+    syntax: Syntax("numkeys key [key ...] <MIN | MAX> [COUNT count]"),
     flags: &[Flag::Write, Flag::MovableKeys],
     keys: Keys(&[KeySpec::counted(1, KeyFlags::READ_REMOVE)]),
     tips: Tips::None,

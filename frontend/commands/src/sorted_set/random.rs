@@ -1,14 +1,17 @@
-//! `ZRANDMEMBER key [count [WITHSCORES]]`
+//! The command ZRANDMEMBER.
 
 use tercet_common::value::SortedSet;
 
 use super::pair;
 use crate::draw::{OUT_OF_RANGE, draw, next_count};
-use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+};
 
 pub(super) static ZRANDMEMBER: Command = Command {
     name: "zrandmember",
     arity: -2,
+    syntax: Syntax("key [count [WITHSCORES]]"),
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,

@@ -1,6 +1,4 @@
-//! `ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count]
-//! [WITHSCORES]`, the older commands that each do a part of it, and `ZRANGESTORE destination source
-//! …`
+//! ZRANGE, the older commands that each do a part of it, and ZRANGESTORE.
 
 use std::ops::Range;
 
@@ -9,12 +7,13 @@ use tercet_common::value::SortedSet;
 use super::bounds::{Bounds, By};
 use super::{pair, store};
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Tips,
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax, Tips,
 };
 
 pub(super) static ZRANGE: Command = Command {
     name: "zrange",
     arity: -4,
+    syntax: Syntax("key start:string stop:string [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]"),
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
@@ -32,6 +31,7 @@ pub(super) static ZRANGE: Command = Command {
 
 pub(super) static ZREVRANGE: Command = Command {
     name: "zrevrange",
+    syntax: Syntax("key start stop [WITHSCORES]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns members in a sorted set within a range of indexes in reverse order.",
@@ -41,6 +41,7 @@ pub(super) static ZREVRANGE: Command = Command {
 
 pub(super) static ZRANGEBYSCORE: Command = Command {
     name: "zrangebyscore",
+    syntax: Syntax("key min max [WITHSCORES] [LIMIT offset count]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns members in a sorted set within a range of scores.",
@@ -54,6 +55,7 @@ pub(super) static ZRANGEBYSCORE: Command = Command {
 
 pub(super) static ZREVRANGEBYSCORE: Command = Command {
     name: "zrevrangebyscore",
+    syntax: Syntax("key max min [WITHSCORES] [LIMIT offset count]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns members in a sorted set within a range of scores in reverse order.",
@@ -64,6 +66,7 @@ pub(super) static ZREVRANGEBYSCORE: Command = Command {
 
 pub(super) static ZRANGEBYLEX: Command = Command {
     name: "zrangebylex",
+    syntax: Syntax("key min max [LIMIT offset count]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns members in a sorted set within a lexicographical range.",
@@ -74,6 +77,7 @@ pub(super) static ZRANGEBYLEX: Command = Command {
 
 pub(super) static ZREVRANGEBYLEX: Command = Command {
     name: "zrevrangebylex",
+    syntax: Syntax("key max min [LIMIT offset count]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns members in a sorted set within a lexicographical range in reverse order.",
@@ -84,6 +88,9 @@ pub(super) static ZREVRANGEBYLEX: Command = Command {
 pub(super) static ZRANGESTORE: Command = Command {
     name: "zrangestore",
     arity: -5,
+    syntax: Syntax(
+        "destination source start:string stop:string [BYSCORE | BYLEX] [REV] [LIMIT offset count]",
+    ),
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::at(1, KeyFlags::REPLACE), KeySpec::at(2, KeyFlags::READ)]),
     tips: Tips::None,

@@ -1,12 +1,14 @@
-//! `ZREM key member [member ...]`, `ZREMRANGEBYRANK key start stop`,
-//! `ZREMRANGEBYSCORE key min max`, `ZREMRANGEBYLEX key min max`
+//! The commands ZREM, ZREMRANGEBYRANK, ZREMRANGEBYSCORE and ZREMRANGEBYLEX.
 
 use super::bounds::{Bounds, By};
-use crate::{Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+};
 
 pub(super) static ZREM: Command = Command {
     name: "zrem",
     arity: -3,
+    syntax: Syntax("key member [member ...]"),
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::SHRINK)]),
     tips: Tips::None,
@@ -26,6 +28,7 @@ pub(super) static ZREM: Command = Command {
 pub(super) static ZREMRANGEBYRANK: Command = Command {
     name: "zremrangebyrank",
     arity: 4,
+    syntax: Syntax("key start stop"),
     flags: &[Flag::Write],
     keys: Keys(&[KeySpec::at(1, KeyFlags::SHRINK)]),
     tips: Tips::None,
@@ -40,6 +43,7 @@ pub(super) static ZREMRANGEBYRANK: Command = Command {
 
 pub(super) static ZREMRANGEBYSCORE: Command = Command {
     name: "zremrangebyscore",
+    syntax: Syntax("key min max"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::SHRINK)]),
     tips: Tips::None,
     summary: "Removes members in a sorted set within a range of scores. Deletes the sorted set if all \
@@ -51,6 +55,7 @@ pub(super) static ZREMRANGEBYSCORE: Command = Command {
 
 pub(super) static ZREMRANGEBYLEX: Command = Command {
     name: "zremrangebylex",
+    syntax: Syntax("key min max"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::SHRINK)]),
     tips: Tips::None,
     summary: "Removes members in a sorted set within a lexicographical range. Deletes the sorted set if all \

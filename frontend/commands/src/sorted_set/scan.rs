@@ -1,15 +1,16 @@
-//! `ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]`
+//! The command ZSCAN.
 
 use tercet_common::value::Scan;
 
 use crate::scan::{Options, next_cursor, page};
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, double,
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, double,
 };
 
 pub(super) static ZSCAN: Command = Command {
     name: "zscan",
     arity: -3,
+    syntax: Syntax("key cursor [MATCH pattern] [COUNT count] [NOSCORES]"),
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,

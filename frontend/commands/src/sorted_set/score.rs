@@ -1,13 +1,14 @@
-//! `ZSCORE key member`, `ZMSCORE key member [member ...]`, `ZRANK key member [WITHSCORE]`,
-//! `ZREVRANK`
+//! The commands ZSCORE, ZMSCORE, ZRANK and ZREVRANK.
 
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, wrong_arity,
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+    wrong_arity,
 };
 
 pub(super) static ZSCORE: Command = Command {
     name: "zscore",
     arity: 3,
+    syntax: Syntax("key member"),
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
@@ -25,6 +26,7 @@ pub(super) static ZSCORE: Command = Command {
 pub(super) static ZMSCORE: Command = Command {
     name: "zmscore",
     arity: -3,
+    syntax: Syntax("key member [member ...]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the score of one or more members in a sorted set.",
@@ -37,6 +39,7 @@ pub(super) static ZMSCORE: Command = Command {
 pub(super) static ZRANK: Command = Command {
     name: "zrank",
     arity: -3,
+    syntax: Syntax("key member [WITHSCORE]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the index of a member in a sorted set ordered by ascending scores.",
@@ -48,6 +51,7 @@ pub(super) static ZRANK: Command = Command {
 
 pub(super) static ZREVRANK: Command = Command {
     name: "zrevrank",
+    syntax: Syntax("key member [WITHSCORE]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the index of a member in a sorted set ordered by descending scores.",

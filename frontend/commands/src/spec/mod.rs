@@ -1,20 +1,22 @@
 //! The row of a command in the command table, which is the only place that describes the command.
 //!
-//! A row may take its other fields from a similar row with `..OTHER`, but must state its own [`Keys`] and
-//! [`Tips`], because users' permissions and cluster clients depend on them. The compiler enforces this: rows
-//! are statics, these two types are not `Copy`, and nothing can be moved out of a static.
+//! A row may take its other fields from a similar row with `..OTHER`, but must state its own [`Syntax`], [`Keys`]
+//! and [`Tips`], because hints, users' permissions and cluster clients depend on them. The compiler enforces this:
+//! rows are statics, these types are not `Copy`, and nothing can be moved out of a static.
 
 mod category;
 mod keys;
 mod property;
+mod syntax;
 mod tips;
 
 pub use self::category::Category;
 pub(crate) use self::keys::mentions;
 pub use self::keys::{KeyFlags, KeyPlace, KeySpec, Keys, Positions};
 pub use self::property::{CodeSource, Property};
+pub use self::syntax::{Argument, Repetition, Shape, Syntax, SyntaxError, ValueType};
 pub use self::tips::{ResponsePolicy, Tips};
-use super::{Args, Call, CommandError};
+use super::{Args, Call, CommandError, Reply};
 
 /// A row of the command table, which describes one command. `R` is the type of the function that runs it.
 #[derive(Debug)]
@@ -24,6 +26,8 @@ pub struct Spec<R: 'static> {
     /// The number of words that the command takes, including its name. As in Redis, a negative number `-n`
     /// means at least `n`.
     pub arity: i16,
+    /// The arguments that follow the name. COMMAND DOCS, HELP and the manual show them.
+    pub syntax: Syntax,
     /// The flags that COMMAND INFO lists, in the order in which it lists them.
     pub flags: &'static [Flag],
     /// The command's key specifications, which say where its keys are and which permissions they need.
@@ -61,6 +65,7 @@ impl<R: Copy> Spec<R> {
         Box::leak(Box::new(Spec {
             name: self.name,
             arity: self.arity,
+            syntax: self.syntax.clone(),
             flags: self.flags,
             keys: self.keys.clone(),
             tips: self.tips.clone(),
@@ -74,6 +79,20 @@ impl<R: Copy> Spec<R> {
             subcommands: subcommands.leak(),
             run: self.run.map(run),
         }))
+    }
+
+    /// Returns the command's name in capitals, followed by its syntax.
+    pub fn usage(&self) -> String {
+        format!("{} {}", self.name.to_ascii_uppercase(), self.syntax).trim_end().to_owned()
+    }
+
+    /// Returns the reply to this container's HELP, in Redis's layout: a heading, and then the usage and summary
+    /// of each subcommand.
+    pub fn help(&self) -> Reply {
+        let name = self.name.to_ascii_uppercase();
+        let heading = format!("{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
+        let rows = self.subcommands.iter().flat_map(|row| [row.usage(), format!("    {}", row.summary)]);
+        Reply::array([heading].into_iter().chain(rows).map(|line| Reply::Simple(line.into())))
     }
 
     /// Returns whether the command is in an ACL category, because its row lists the category or because its

@@ -1,16 +1,19 @@
-//! XADD's options `IDMP producer message` and `IDMPAUTO producer`, and the commands that go with them:
-//! `XCFGSET key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]`, `XIDMPRECORD key producer message id`
+//! XADD's options `IDMP producer message` and `IDMPAUTO producer`, and the commands that go with them: XCFGSET,
+//! XIDMPRECORD.
 
 use bytes::Bytes;
 use tercet_common::value::{Idempotence, Receipt};
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::{existing_mut, id};
-use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+};
 
 pub(super) static XCFGSET: Command = Command {
     name: "xcfgset",
     arity: -2,
+    syntax: Syntax("key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]"),
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
@@ -28,6 +31,7 @@ pub(super) static XCFGSET: Command = Command {
 pub(super) static XIDMPRECORD: Command = Command {
     name: "xidmprecord",
     arity: 5,
+    syntax: Syntax("key producer message id"),
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,

@@ -1,11 +1,14 @@
-//! `XACK key group id [id …]`
+//! The command XACK.
 
 use super::id;
-use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+};
 
 pub(super) static XACK: Command = Command {
     name: "xack",
     arity: -4,
+    syntax: Syntax("key group id [id ...]"),
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,

@@ -1,5 +1,4 @@
-//! `XADD key [NOMKSTREAM] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] [KEEPREF | DELREF |
-//! ACKED] [IDMP producer message | IDMPAUTO producer] <* | ms-* | ms[-seq]> field value [field value …]`
+//! The command XADD.
 
 use bytes::Bytes;
 use tercet_common::UnixMillis;
@@ -9,13 +8,17 @@ use super::idempotence::Sender;
 use super::trim::{Trim, TrimOptions};
 use super::{id, reply};
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, View,
-    wrong_arity,
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+    View, wrong_arity,
 };
 
 pub(super) static XADD: Command = Command {
     name: "xadd",
     arity: -5,
+    syntax: Syntax(
+        "key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO producer | IDMP producer message] \
+         [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]",
+    ),
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)
         .noting("UPDATE instead of INSERT because of the optional trimming feature")]),

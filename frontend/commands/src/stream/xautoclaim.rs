@@ -1,4 +1,4 @@
-//! `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`
+//! The command XAUTOCLAIM.
 
 use bytes::Bytes;
 use tercet_common::UnixMillis;
@@ -7,12 +7,14 @@ use tercet_common::value::{Consumer, Pending, Stream, StreamId};
 use super::xclaim::is_idle;
 use super::{group, id, one_more, reply};
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, parse_i64,
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+    parse_i64,
 };
 
 pub(super) static XAUTOCLAIM: Command = Command {
     name: "xautoclaim",
     arity: -6,
+    syntax: Syntax("key group consumer min-idle-time start:string [COUNT count] [JUSTID]"),
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::SHRINK)]),
     tips: Tips::None,

@@ -1,5 +1,4 @@
-//! `XCLAIM key group consumer min-idle-time id [id …] [IDLE ms] [TIME unix-time-ms] [RETRYCOUNT
-//! count] [FORCE] [JUSTID] [LASTID id]`
+//! The command XCLAIM.
 
 use bytes::Bytes;
 use tercet_common::UnixMillis;
@@ -7,13 +6,17 @@ use tercet_common::value::{Consumer, Group, Pending, Stream, StreamId};
 
 use super::{group, id, one_more, reply};
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, parse_i64,
-    quoted,
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+    parse_i64, quoted,
 };
 
 pub(super) static XCLAIM: Command = Command {
     name: "xclaim",
     arity: -6,
+    syntax: Syntax(
+        "key group consumer min-idle-time id [id ...] [IDLE milliseconds] [TIME unix-time-milliseconds] \
+         [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID last-id]",
+    ),
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,

@@ -1,11 +1,14 @@
-//! `XDEL key id [id …]`
+//! The command XDEL.
 
 use super::id;
-use crate::{Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+};
 
 pub(super) static XDEL: Command = Command {
     name: "xdel",
     arity: -3,
+    syntax: Syntax("key id [id ...]"),
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::SHRINK)]),
     tips: Tips::None,

@@ -1,5 +1,4 @@
-//! `XDELEX key [KEEPREF | DELREF | ACKED] IDS numids id [id …]`, `XACKDEL key group [KEEPREF | DELREF
-//! | ACKED] IDS numids id [id …]`
+//! The commands XDELEX and XACKDEL.
 
 use bytes::Bytes;
 use tercet_common::value::StreamId;
@@ -7,12 +6,14 @@ use tercet_common::value::StreamId;
 use super::id;
 use super::references::References;
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, View,
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+    View,
 };
 
 pub(super) static XDELEX: Command = Command {
     name: "xdelex",
     arity: -5,
+    syntax: Syntax("key [KEEPREF | DELREF | ACKED] IDS numids id [id ...]"),
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::SHRINK)]),
     tips: Tips::None,
@@ -30,6 +31,7 @@ pub(super) static XDELEX: Command = Command {
 pub(super) static XACKDEL: Command = Command {
     name: "xackdel",
     arity: -6,
+    syntax: Syntax("key group [KEEPREF | DELREF | ACKED] IDS numids id [id ...]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE_SHRINK)]),
     tips: Tips::None,
     summary: "Acknowledges messages for a consumer group, and deletes them from the stream.",

@@ -1,4 +1,4 @@
-//! `XGROUP CREATE | SETID | DESTROY | CREATECONSUMER | DELCONSUMER key group …`
+//! The command XGROUP.
 
 use bytes::Bytes;
 use tercet_common::value::{Group, Stream, StreamId};
@@ -6,13 +6,14 @@ use tercet_common::value::{Group, Stream, StreamId};
 use super::{group, id};
 use crate::help::{HELP, help};
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, View,
-    wrong_subcommand_arity,
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+    View, wrong_subcommand_arity,
 };
 
 pub(super) static XGROUP: Command = Command {
     name: "xgroup",
     arity: -2,
+    syntax: Syntax::NONE,
     flags: &[],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -27,6 +28,7 @@ pub(super) static XGROUP: Command = Command {
         &Command {
             name: "create",
             arity: -5,
+            syntax: Syntax("key group <$ | id> [MKSTREAM] [ENTRIESREAD entries-read]"),
             flags: &[Flag::Write, Flag::DenyOom],
             keys: Keys(&[KeySpec::at(2, KeyFlags::GROW)]),
             tips: Tips::None,
@@ -37,6 +39,7 @@ pub(super) static XGROUP: Command = Command {
         &Command {
             name: "createconsumer",
             arity: 5,
+            syntax: Syntax("key group consumer"),
             flags: &[Flag::Write, Flag::DenyOom],
             keys: Keys(&[KeySpec::at(2, KeyFlags::GROW)]),
             tips: Tips::None,
@@ -48,6 +51,7 @@ pub(super) static XGROUP: Command = Command {
         &Command {
             name: "delconsumer",
             arity: 5,
+            syntax: Syntax("key group consumer"),
             keys: Keys(&[KeySpec::at(2, KeyFlags::SHRINK)]),
             tips: Tips::None,
             summary: "Deletes a consumer from a consumer group.",
@@ -58,6 +62,7 @@ pub(super) static XGROUP: Command = Command {
         &Command {
             name: "destroy",
             arity: 4,
+            syntax: Syntax("key group"),
             keys: Keys(&[KeySpec::at(2, KeyFlags::SHRINK)]),
             tips: Tips::None,
             summary: "Destroys a consumer group.",
@@ -74,6 +79,7 @@ pub(super) static XGROUP: Command = Command {
         &Command {
             name: "setid",
             arity: -5,
+            syntax: Syntax("key group <$ | id> [ENTRIESREAD entries-read]"),
             keys: Keys(&[KeySpec::at(2, KeyFlags::CHANGE)]),
             tips: Tips::None,
             summary: "Sets the last-delivered ID of a consumer group.",
@@ -87,6 +93,7 @@ pub(super) static XGROUP: Command = Command {
 static SUBCOMMAND: Command = Command {
     name: "",
     arity: 0,
+    syntax: Syntax::NONE,
     flags: &[Flag::Write],
     keys: Keys::NONE,
     tips: Tips::None,

@@ -1,4 +1,4 @@
-//! `XINFO STREAM key [FULL [COUNT count]]`, `XINFO GROUPS key`, `XINFO CONSUMERS key group`
+//! The commands XINFO STREAM, XINFO GROUPS and XINFO CONSUMERS.
 
 use tercet_common::UnixMillis;
 use tercet_common::value::{Consumer, Group, Pending, Stream, StreamId};
@@ -7,13 +7,14 @@ use super::reply::number;
 use super::{group, progress, reply};
 use crate::help::{HELP, help};
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, View,
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View,
     wrong_subcommand_arity,
 };
 
 pub(super) static XINFO: Command = Command {
     name: "xinfo",
     arity: -2,
+    syntax: Syntax::NONE,
     flags: &[],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -28,6 +29,7 @@ pub(super) static XINFO: Command = Command {
         &Command {
             name: "consumers",
             arity: 4,
+            syntax: Syntax("key group"),
             keys: Keys(&[KeySpec::at(2, KeyFlags::READ)]),
             tips: Tips::None,
             summary: "Returns a list of the consumers in a consumer group.",
@@ -37,6 +39,7 @@ pub(super) static XINFO: Command = Command {
         &Command {
             name: "groups",
             arity: 3,
+            syntax: Syntax("key"),
             keys: Keys(&[KeySpec::at(2, KeyFlags::READ)]),
             tips: Tips::None,
             summary: "Returns a list of the consumer groups of a stream.",
@@ -52,6 +55,7 @@ pub(super) static XINFO: Command = Command {
         &Command {
             name: "stream",
             arity: -3,
+            syntax: Syntax("key [FULL [COUNT count]]"),
             keys: Keys(&[KeySpec::at(2, KeyFlags::READ)]),
             tips: Tips::None,
             summary: "Returns information about a stream.",
@@ -68,6 +72,7 @@ pub(super) static XINFO: Command = Command {
 static SUBCOMMAND: Command = Command {
     name: "",
     arity: 0,
+    syntax: Syntax::NONE,
     flags: &[Flag::ReadOnly],
     keys: Keys::NONE,
     tips: Tips::None,

@@ -1,10 +1,13 @@
-//! `XLEN key`
+//! The command XLEN.
 
-use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+};
 
 pub(super) static XLEN: Command = Command {
     name: "xlen",
     arity: 2,
+    syntax: Syntax("key"),
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::INSPECT)]),
     tips: Tips::None,

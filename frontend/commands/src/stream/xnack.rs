@@ -1,15 +1,16 @@
-//! `XNACK key group <SILENT | FAIL | FATAL> IDS numids id [id …] [RETRYCOUNT count] [FORCE]`
+//! The command XNACK.
 
 use tercet_common::value::{Stream, StreamId};
 
 use super::{DELIVERIES_MAX, group, id};
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, quoted,
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, quoted,
 };
 
 pub(super) static XNACK: Command = Command {
     name: "xnack",
     arity: -7,
+    syntax: Syntax("key group <SILENT | FAIL | FATAL> IDS numids id [id ...] [RETRYCOUNT count] [FORCE]"),
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,

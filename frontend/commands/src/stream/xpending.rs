@@ -1,4 +1,4 @@
-//! `XPENDING key group [[IDLE min-idle-time] start end count [consumer]]`
+//! The command XPENDING.
 
 use std::ops::RangeInclusive;
 
@@ -9,12 +9,14 @@ use tercet_common::value::{Consumer, Pending, Stream, StreamId};
 use super::xclaim::is_idle;
 use super::{group, id, reply};
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, parse_i64,
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+    parse_i64,
 };
 
 pub(super) static XPENDING: Command = Command {
     name: "xpending",
     arity: -3,
+    syntax: Syntax("key group [[IDLE min-idle-time] start:string end:string count [consumer]]"),
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,

@@ -1,15 +1,18 @@
-//! `XRANGE key start end [COUNT count]` and `XREVRANGE key end start [COUNT count]`
+//! The commands XRANGE and XREVRANGE.
 
 use std::ops::RangeInclusive;
 
 use tercet_common::value::{Stream, StreamId};
 
 use super::{id, reply};
-use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+};
 
 pub(super) static XRANGE: Command = Command {
     name: "xrange",
     arity: -4,
+    syntax: Syntax("key start:string end:string [COUNT count]"),
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
@@ -27,6 +30,7 @@ pub(super) static XRANGE: Command = Command {
 
 pub(super) static XREVRANGE: Command = Command {
     name: "xrevrange",
+    syntax: Syntax("key end:string start:string [COUNT count]"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the messages from a stream within a range of IDs in reverse order.",

@@ -1,4 +1,4 @@
-//! `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key …] id [id …]`
+//! The command XREAD.
 
 use tercet_common::value::{Stream, StreamId};
 
@@ -6,12 +6,13 @@ use super::reading::{ReadPosition, Reading};
 use super::reply;
 use crate::{
     Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeyPlace, KeySpec, Keys, Property, Reply,
-    Tips,
+    Syntax, Tips,
 };
 
 pub(super) static XREAD: Command = Command {
     name: "xread",
     arity: -4,
+    syntax: Syntax("[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]"),
     flags: &[Flag::ReadOnly, Flag::Blocking, Flag::MovableKeys],
     keys: Keys(&[KeySpec::new(KeyPlace::HalfAfter { keyword: "STREAMS", from: 1 }, KeyFlags::READ)]),
     tips: Tips::None,

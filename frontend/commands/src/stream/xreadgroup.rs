@@ -1,5 +1,4 @@
-//! `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK]
-//! STREAMS key [key …] id [id …]`
+//! The command XREADGROUP.
 
 use tercet_common::UnixMillis;
 use tercet_common::value::{Consumer, Pending, Stream, StreamEntry, StreamId};
@@ -9,12 +8,16 @@ use super::xclaim::is_idle;
 use super::{one_more, progress, reply};
 use crate::{
     Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeyPlace, KeySpec, Keys, Property, Reply,
-    Tips,
+    Syntax, Tips,
 };
 
 pub(super) static XREADGROUP: Command = Command {
     name: "xreadgroup",
     arity: -7,
+    syntax: Syntax(
+        "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] \
+         [NOACK] STREAMS key [key ...] id [id ...]",
+    ),
     flags: &[Flag::Write, Flag::Blocking, Flag::MovableKeys],
     // Redis counts reading from a consumer group as a read, although it changes the group.
     keys: Keys(&[KeySpec::new(KeyPlace::HalfAfter { keyword: "STREAMS", from: 4 }, KeyFlags::READ)]),

@@ -1,13 +1,16 @@
-//! `XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]`
+//! The command XSETID.
 
 use tercet_common::value::{Stream, StreamCounters, StreamId};
 
 use super::{existing_mut, id};
-use crate::{Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+};
 
 pub(super) static XSETID: Command = Command {
     name: "xsetid",
     arity: -3,
+    syntax: Syntax("key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]"),
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,

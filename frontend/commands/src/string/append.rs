@@ -1,15 +1,17 @@
-//! `APPEND key value`, `STRLEN key`
+//! The commands APPEND and STRLEN.
 
 use tercet_common::Value;
 
 use super::check_length;
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Part, Reply, Tips,
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Part, Reply, Syntax,
+    Tips,
 };
 
 pub(super) static APPEND: Command = Command {
     name: "append",
     arity: 3,
+    syntax: Syntax("key value"),
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::GROW)]),
     tips: Tips::None,
@@ -27,6 +29,7 @@ pub(super) static APPEND: Command = Command {
 pub(super) static STRLEN: Command = Command {
     name: "strlen",
     arity: 2,
+    syntax: Syntax("key"),
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::INSPECT)]),
     tips: Tips::None,

@@ -1,17 +1,18 @@
-//! `DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]`, `DELIFEQ key value`
+//! The commands DELEX and DELIFEQ.
 
 use bytes::Bytes;
 
 use super::condition::{COMPARISONS, Comparison, Operator};
 use crate::spec::mentions;
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Part, Reply, Tips,
-    View,
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Part, Reply, Syntax,
+    Tips, View,
 };
 
 pub(super) static DELEX: Command = Command {
     name: "delex",
     arity: -2,
+    syntax: Syntax("key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]"),
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::VARIABLE_SHRINK).depending_on(key_flags)]),
     tips: Tips::None,
@@ -29,6 +30,7 @@ pub(super) static DELEX: Command = Command {
 pub(super) static DELIFEQ: Command = Command {
     name: "delifeq",
     arity: 3,
+    syntax: Syntax("key value"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::REMOVE)]),
     tips: Tips::None,
     summary: "Deletes a key if it holds the given string.",

@@ -1,12 +1,15 @@
-//! `DIGEST key`
+//! The command DIGEST.
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+};
 
 pub(super) static DIGEST: Command = Command {
     name: "digest",
     arity: 2,
+    syntax: Syntax("key"),
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,

@@ -1,10 +1,13 @@
-//! `GET key`
+//! The command GET.
 
-use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+};
 
 pub(super) static GET: Command = Command {
     name: "get",
     arity: 2,
+    syntax: Syntax("key"),
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,

@@ -1,12 +1,17 @@
-//! `GETEX key [EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds |
-//! PERSIST]`
+//! The command GETEX.
 
 use crate::ttl::TtlOption;
-use crate::{Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+};
 
 pub(super) static GETEX: Command = Command {
     name: "getex",
     arity: -2,
+    syntax: Syntax(
+        "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds \
+         | PERSIST]",
+    ),
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE).noting("RW and UPDATE because it changes the TTL")]),
     tips: Tips::None,

@@ -1,10 +1,13 @@
-//! `GETRANGE key start end`, and its old name `SUBSTR`.
+//! GETRANGE, and its old name SUBSTR.
 
-use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Part, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Part, Reply, Syntax, Tips,
+};
 
 pub(super) static GETRANGE: Command = Command {
     name: "getrange",
     arity: 4,
+    syntax: Syntax("key start end"),
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
@@ -21,6 +24,7 @@ pub(super) static GETRANGE: Command = Command {
 
 pub(super) static SUBSTR: Command = Command {
     name: "substr",
+    syntax: Syntax("key start end"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns a substring from a string value.",

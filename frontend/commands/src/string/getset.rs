@@ -1,12 +1,14 @@
-//! `GETSET key value`, `GETDEL key`: the old value, and then another or none.
+//! GETSET, GETDEL: the old value, and then another or none.
 
 use crate::{
-    Args, Call, Category, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips,
+    Args, Call, Category, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax,
+    Tips,
 };
 
 pub(super) static GETSET: Command = Command {
     name: "getset",
     arity: 3,
+    syntax: Syntax("key value"),
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
     tips: Tips::None,
@@ -24,6 +26,7 @@ pub(super) static GETSET: Command = Command {
 pub(super) static GETDEL: Command = Command {
     name: "getdel",
     arity: 2,
+    syntax: Syntax("key"),
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE)]),
     tips: Tips::None,

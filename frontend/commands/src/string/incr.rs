@@ -1,15 +1,17 @@
-//! `INCR key`, `DECR key`, `INCRBY key increment`, `DECRBY key decrement`
+//! The commands INCR, DECR, INCRBY and DECRBY.
 
 use bytes::Bytes;
 use tercet_common::{Key, Value};
 
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, parse_i64,
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+    parse_i64,
 };
 
 pub(super) static INCR: Command = Command {
     name: "incr",
     arity: 2,
+    syntax: Syntax("key"),
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
     tips: Tips::None,
@@ -30,6 +32,7 @@ pub(super) static INCR: Command = Command {
 
 pub(super) static DECR: Command = Command {
     name: "decr",
+    syntax: Syntax("key"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
     tips: Tips::None,
     summary: "Decrements the integer value of a key by one. Uses 0 as initial value if the key doesn't exist.",
@@ -44,6 +47,7 @@ pub(super) static DECR: Command = Command {
 pub(super) static INCRBY: Command = Command {
     name: "incrby",
     arity: 3,
+    syntax: Syntax("key increment"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
     tips: Tips::None,
     summary: "Increments the integer value of a key by a number. Uses 0 as initial value if the key doesn't exist.",
@@ -57,6 +61,7 @@ pub(super) static INCRBY: Command = Command {
 pub(super) static DECRBY: Command = Command {
     name: "decrby",
     arity: 3,
+    syntax: Syntax("key decrement"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
     tips: Tips::None,
     summary: "Decrements a number from the integer value of a key. Uses 0 as initial value if the key doesn't exist.",

@@ -1,14 +1,17 @@
-//! `INCRBYFLOAT key increment`
+//! The command INCRBYFLOAT.
 
 use bytes::Bytes;
 use tercet_common::Value;
 
 use crate::decimal::{Decimal, Parsed};
-use crate::{Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+};
 
 pub(super) static INCRBYFLOAT: Command = Command {
     name: "incrbyfloat",
     arity: 3,
+    syntax: Syntax("key increment:double"),
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
     tips: Tips::None,

@@ -1,5 +1,4 @@
-//! `INCREX key [BYINT integer | BYFLOAT float] [LBOUND bound] [UBOUND bound] [SATURATE] [EX seconds
-//! | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds | PERSIST] [ENX]`
+//! The command INCREX.
 
 use bytes::Bytes;
 use tercet_common::Value;
@@ -7,13 +6,18 @@ use tercet_common::Value;
 use crate::decimal::{Decimal, Parsed};
 use crate::ttl::{Deadline, TtlOption};
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips, View,
-    parse_i64,
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+    View, parse_i64,
 };
 
 pub(super) static INCREX: Command = Command {
     name: "increx",
     arity: -2,
+    syntax: Syntax(
+        "key [BYINT increment | BYFLOAT increment:double] [LBOUND lower-bound] [UBOUND upper-bound] \
+         [SATURATE] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds \
+         | PERSIST] [ENX]",
+    ),
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
     tips: Tips::None,

@@ -1,17 +1,17 @@
-//! `LCS key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]`: the longest common subsequence
-//! of two strings.
+//! LCS: the longest common subsequence of two strings.
 //!
 //! The textbook table (Cormen et al., "Introduction to Algorithms", section on longest common
 //! subsequences) of `(len1 + 1) × (len2 + 1)` numbers, walked back from its end. Its size is
 //! bounded before it is allocated.
 
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Tips,
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax, Tips,
 };
 
 pub(super) static LCS: Command = Command {
     name: "lcs",
     arity: -3,
+    syntax: Syntax("key1 key2 [LEN | IDX] [MINMATCHLEN length] [WITHMATCHLEN]"),
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::range(1, 2, KeyFlags::READ)]),
     tips: Tips::None,

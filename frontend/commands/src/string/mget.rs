@@ -1,13 +1,14 @@
-//! `MGET key [key …]`
+//! The command MGET.
 
 use crate::{
     Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply,
-    ResponsePolicy, Tips,
+    ResponsePolicy, Syntax, Tips,
 };
 
 pub(super) static MGET: Command = Command {
     name: "mget",
     arity: -2,
+    syntax: Syntax("key [key ...]"),
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::range(1, -1, KeyFlags::READ)]),
     tips: Tips::MultiShard(ResponsePolicy::Concatenate),

@@ -1,15 +1,16 @@
-//! `MSET key value [key value …]`
+//! The command MSET.
 
 use bytes::Bytes;
 
 use crate::{
     Args, Call, Category, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply,
-    ResponsePolicy, Tips, wrong_arity,
+    ResponsePolicy, Syntax, Tips, wrong_arity,
 };
 
 pub(super) static MSET: Command = Command {
     name: "mset",
     arity: -3,
+    syntax: Syntax("key value [key value ...]"),
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::every(2, KeyFlags::REPLACE)]),
     tips: Tips::MultiShard(ResponsePolicy::AllSucceeded),

@@ -1,16 +1,19 @@
-//! `MSETEX numkeys key value [key value …] [NX | XX] [EX seconds | PX milliseconds | EXAT
-//! unix-seconds | PXAT unix-milliseconds | KEEPTTL]`
+//! The command MSETEX.
 
 use super::condition::take_presence;
 use crate::ttl::TtlOption;
 use crate::{
     Args, Call, Category, Command, CommandError, Entry, Event, Flag, KeyFlags, KeyPlace, KeySpec, KeyUse,
-    Keys, Part, Reply, Tips, parse_i64,
+    Keys, Part, Reply, Syntax, Tips, parse_i64,
 };
 
 pub(super) static MSETEX: Command = Command {
     name: "msetex",
     arity: -4,
+    syntax: Syntax(
+        "numkeys key value [key value ...] [NX | XX] [EX seconds | PX milliseconds | EXAT unix-time-seconds \
+         | PXAT unix-time-milliseconds | KEEPTTL]",
+    ),
     flags: &[Flag::Write, Flag::DenyOom, Flag::MovableKeys],
     keys: Keys(&[KeySpec::new(KeyPlace::Counted { at: 1, step: 2 }, KeyFlags::REPLACE)]),
     tips: Tips::None,

@@ -1,15 +1,16 @@
-//! `MSETNX key value [key value …]`
+//! The command MSETNX.
 
 use bytes::Bytes;
 
 use crate::{
     Args, Call, Category, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Part,
-    Reply, Tips, wrong_arity,
+    Reply, Syntax, Tips, wrong_arity,
 };
 
 pub(super) static MSETNX: Command = Command {
     name: "msetnx",
     arity: -3,
+    syntax: Syntax("key value [key value ...]"),
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::every(2, KeyFlags::CREATE)]),
     tips: Tips::None,

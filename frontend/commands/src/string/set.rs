@@ -1,5 +1,4 @@
-//! `SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET] [EX seconds
-//! | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds | KEEPTTL]`
+//! The command SET.
 
 use bytes::Bytes;
 use tercet_common::Value;
@@ -9,12 +8,16 @@ use crate::spec::mentions;
 use crate::ttl::{Deadline, TtlOption};
 use crate::{
     Args, Call, Category, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, Keys, Part, Reply,
-    Tips, View,
+    Syntax, Tips, View,
 };
 
 pub(super) static SET: Command = Command {
     name: "set",
     arity: -3,
+    syntax: Syntax(
+        "key value [NX | XX | IFEQ old-value | IFNE old-value | IFDEQ digest | IFDNE digest] [GET] \
+         [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
+    ),
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::at(1, KeyFlags::VARIABLE)
         .depending_on(key_flags)

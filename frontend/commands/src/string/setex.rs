@@ -1,13 +1,15 @@
-//! `SETEX key seconds value`, `PSETEX key milliseconds value`, `SETNX key value`: SET's older
-//! spellings.
+//! SETEX, PSETEX, SETNX: SET's older spellings.
 
 use super::set::put;
 use crate::ttl::{Base, Deadline, Unit};
-use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Part, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Part, Reply, Syntax, Tips,
+};
 
 pub(super) static SETEX: Command = Command {
     name: "setex",
     arity: 4,
+    syntax: Syntax("key seconds value"),
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::at(1, KeyFlags::REPLACE)]),
     tips: Tips::None,
@@ -24,6 +26,7 @@ pub(super) static SETEX: Command = Command {
 
 pub(super) static PSETEX: Command = Command {
     name: "psetex",
+    syntax: Syntax("key milliseconds value"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::REPLACE)]),
     tips: Tips::None,
     summary: "Sets both string value and expiration time in milliseconds of a key. The key is created if it \
@@ -36,6 +39,7 @@ pub(super) static PSETEX: Command = Command {
 pub(super) static SETNX: Command = Command {
     name: "setnx",
     arity: 3,
+    syntax: Syntax("key value"),
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CREATE)]),
     tips: Tips::None,

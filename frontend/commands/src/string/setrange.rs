@@ -1,11 +1,14 @@
-//! `SETRANGE key offset value`
+//! The command SETRANGE.
 
 use super::check_length;
-use crate::{Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Tips};
+use crate::{
+    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+};
 
 pub(super) static SETRANGE: Command = Command {
     name: "setrange",
     arity: 4,
+    syntax: Syntax("key offset value"),
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,

@@ -41,18 +41,18 @@ async fn command_docs_have_the_shape_that_redis_cli_asserts() {
         assert!(matches!(&pair[0], OwnedFrame::BulkString(_)));
         let fields = array(pair[1].clone());
         for field in fields.chunks(2) {
-            let subcommands = field[0] == bulk("subcommands");
+            let is_list = [bulk("subcommands"), bulk("arguments")].contains(&field[0]);
             assert!(matches!(&field[0], OwnedFrame::BulkString(_)));
-            assert_eq!(subcommands, matches!(&field[1], OwnedFrame::Array(_)), "{field:?}");
+            assert_eq!(is_list, matches!(&field[1], OwnedFrame::Array(_)), "{field:?}");
         }
     }
     assert_eq!(array(ask_frame(&mut client, "COMMAND DOCS ping nope").await)[0], bulk("ping"));
     client.send("HELLO 3\r\nCOMMAND DOCS get\r\n").await;
     let mut seen = Vec::new();
-    while !seen.ends_with(b"$10\r\ncomplexity\r\n$4\r\nO(1)\r\n") {
+    while !seen.ends_with(b"$14\r\nkey_spec_index\r\n:0\r\n") {
         client.stream.read_buf(&mut seen).await.unwrap();
     }
-    assert!(seen.escape_ascii().to_string().contains("%1\\r\\n$3\\r\\nget\\r\\n%4\\r\\n$7\\r\\nsummary"));
+    assert!(seen.escape_ascii().to_string().contains("%1\\r\\n$3\\r\\nget\\r\\n%6\\r\\n$7\\r\\nsummary"));
 }
 
 #[tokio::test]

@@ -30,6 +30,7 @@ mod sessions;
 mod shards;
 mod squashing;
 mod support;
+mod syntax;
 mod tls;
 mod tracking;
 mod transactions;

@@ -32,6 +32,7 @@ const SCRIPT: &str = concat!(
     include_str!("script/views.js"),
     include_str!("script/value.js"),
     include_str!("script/keys.js"),
+    include_str!("script/help.js"),
     include_str!("script/command.js"),
 );
 

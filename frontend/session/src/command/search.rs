@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tercet_commands::{Args, Category, CommandError, Flag, Keys, Property, Reply, Tips};
+use tercet_commands::{Args, Category, CommandError, Flag, Keys, Property, Reply, Syntax, Tips};
 use tercet_common::Database;
 use tercet_coordinator::OpError;
 use tercet_coordinator::shards::Neighbour;
@@ -34,6 +34,7 @@ const LEAVING_GRACE: Duration = Duration::from_millis(250);
 static QUERY: Spec = Spec {
     name: "ft.search",
     arity: -3,
+    syntax: Syntax::NONE,
     flags: &[Flag::ReadOnly],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -48,17 +49,32 @@ static QUERY: Spec = Spec {
     run: Some(Handler::Session(run)),
 };
 static READ: Spec = Spec {
+    syntax: Syntax::NONE,
     flags: &[Flag::ReadOnly, Flag::NoScript],
     keys: Keys::NONE,
     tips: Tips::None,
     complexity: "O(1)",
     ..QUERY
 };
-static WRITE: Spec =
-    Spec { flags: &[Flag::Write, Flag::NoScript], keys: Keys::NONE, tips: Tips::None, ..READ };
+static WRITE: Spec = Spec {
+    syntax: Syntax::NONE,
+    flags: &[Flag::Write, Flag::NoScript],
+    keys: Keys::NONE,
+    tips: Tips::None,
+    ..READ
+};
 
 pub(super) static COMMANDS: &[&Spec] = &[
     &Spec {
+        syntax: Syntax(
+            "index:string query [NOCONTENT] [WITHSCORES] [WITHPAYLOADS] [WITHSORTKEYS] \
+             [RETURN nargs <field [AS name] ...>] [SORTBY field [ASC | DESC]] [LIMIT offset count] \
+             [FILTER field min max ...] [GEOFILTER field longitude latitude radius <M | KM | FT | MI> ...] \
+             [HIGHLIGHT [FIELDS nargs field [field ...]] [TAGS open close]] [VERBATIM] [NOSTOPWORDS] \
+             [LANGUAGE language] [SLOP slop] [INORDER] [INFIELDS nargs field [field ...]] \
+             [INKEYS nargs name [name ...]] [SCORER scorer] [WITHCOUNT | WITHOUTCOUNT] \
+             [TIMEOUT milliseconds] [PARAMS nargs name value [name value ...]] [DIALECT dialect]",
+        ),
         keys: Keys::NONE,
         tips: Tips::None,
         notes: "Answers in full or fails, and so waits while its index is built: see [search](search.md).",
@@ -66,6 +82,16 @@ pub(super) static COMMANDS: &[&Spec] = &[
     },
     &Spec {
         name: "ft.aggregate",
+        syntax: Syntax(
+            "index:string query [ADDSCORES] [LOAD <* | nargs <field [AS name] ...>> \
+             | APPLY expression [AS name] | FILTER expression | GROUPBY nargs [property ...] \
+             [REDUCE reducer nargs [arg ...] [AS name] ...] | SORTBY nargs <property [ASC | DESC] ...> \
+             [MAX count] | LIMIT offset count ...] [WITHCURSOR [COUNT count] [MAXIDLE milliseconds]] \
+             [VERBATIM] [NOSTOPWORDS] [LANGUAGE language] [SLOP slop] [INORDER] \
+             [INFIELDS nargs field [field ...]] [INKEYS nargs name [name ...]] [SCORER scorer] \
+             [WITHCOUNT | WITHOUTCOUNT] [TIMEOUT milliseconds] [PARAMS nargs name value [name value ...]] \
+             [DIALECT dialect]",
+        ),
         keys: Keys::NONE,
         tips: Tips::None,
         summary: "Groups and transforms the documents that match a query.",
@@ -74,6 +100,17 @@ pub(super) static COMMANDS: &[&Spec] = &[
     &Spec {
         name: "ft.hybrid",
         arity: -7,
+        syntax: Syntax(
+            "index:string SEARCH query [SCORER scorer] [YIELD_SCORE_AS name] VSIM vector-field vector [KNN \
+             nargs <K count [EF_RUNTIME count]> | RANGE nargs <RADIUS radius [EPSILON epsilon]>] \
+             [FILTER query [POLICY <ADHOC | BATCHES>] [BATCH_SIZE count]] [YIELD_SCORE_AS name] \
+             [COMBINE <RRF nargs <[CONSTANT constant] [WINDOW count]> \
+             | LINEAR nargs <[ALPHA weight] [BETA weight] [WINDOW count]>> [YIELD_SCORE_AS name]] [NOSORT] \
+             [LOAD <* | nargs <field [AS name] ...>> | APPLY expression [AS name] | FILTER expression \
+             | GROUPBY nargs [property ...] [REDUCE reducer nargs [arg ...] [AS name] ...] \
+             | SORTBY nargs <property [ASC | DESC] ...> [MAX count] | LIMIT offset count ...] \
+             [PARAMS nargs name value [name value ...]] [TIMEOUT milliseconds]",
+        ),
         keys: Keys::NONE,
         tips: Tips::None,
         summary: "Ranks documents by a query and by a vector together.",
@@ -83,6 +120,7 @@ pub(super) static COMMANDS: &[&Spec] = &[
     &Spec {
         name: "ft.tagvals",
         arity: 3,
+        syntax: Syntax("index:string field"),
         keys: Keys::NONE,
         tips: Tips::None,
         summary: "Returns the distinct values of a tag field.",
@@ -91,6 +129,7 @@ pub(super) static COMMANDS: &[&Spec] = &[
     &Spec {
         name: "ft.cursor",
         arity: -4,
+        syntax: Syntax("<READ index:string cursor [COUNT count] | DEL index:string cursor>"),
         keys: Keys::NONE,
         tips: Tips::None,
         properties: &[Property::NotRepeatable],
@@ -100,6 +139,7 @@ pub(super) static COMMANDS: &[&Spec] = &[
     &Spec {
         name: "ft.info",
         arity: 2,
+        syntax: Syntax("index:string"),
         keys: Keys::NONE,
         tips: Tips::None,
         summary: "Returns the definition and the state of an index.",
@@ -108,6 +148,7 @@ pub(super) static COMMANDS: &[&Spec] = &[
     &Spec {
         name: "ft._list",
         arity: 1,
+        syntax: Syntax::NONE,
         keys: Keys::NONE,
         tips: Tips::None,
         summary: "Returns the names of all indexes.",
@@ -116,6 +157,16 @@ pub(super) static COMMANDS: &[&Spec] = &[
     &Spec {
         name: "ft.create",
         arity: -2,
+        syntax: Syntax(
+            "index:string [ON <HASH | JSON>] [PREFIX nargs prefix [prefix ...]] [FILTER expression] \
+             [LANGUAGE language] [SCORE score] [STOPWORDS nargs [word ...]] [MAXTEXTFIELDS] [NOHL] \
+             [SKIPINITIALSCAN] SCHEMA <identifier [AS name] \
+             <TEXT [WEIGHT weight] [NOSTEM] [WITHSUFFIXTRIE] [INDEXEMPTY] | TAG [SEPARATOR separator] \
+             [CASESENSITIVE] [WITHSUFFIXTRIE] [INDEXEMPTY] | NUMERIC | GEO | GEOSHAPE [FLAT | SPHERICAL] \
+             | VECTOR <FLAT | HNSW> nargs <TYPE <FLOAT32 | FLOAT64 | FLOAT16 \
+             | BFLOAT16> DIM count DISTANCE_METRIC <COSINE | L2 | IP> [attribute value ...]>> \
+             [INDEXMISSING] [SORTABLE [UNF]] [NOINDEX] ...>",
+        ),
         keys: Keys::NONE,
         tips: Tips::None,
         summary: "Creates an index over hashes or JSON documents.",
@@ -124,6 +175,14 @@ pub(super) static COMMANDS: &[&Spec] = &[
     &Spec {
         name: "ft.alter",
         arity: -2,
+        syntax: Syntax(
+            "index:string SCHEMA ADD <identifier [AS name] \
+             <TEXT [WEIGHT weight] [NOSTEM] [WITHSUFFIXTRIE] [INDEXEMPTY] | TAG [SEPARATOR separator] \
+             [CASESENSITIVE] [WITHSUFFIXTRIE] [INDEXEMPTY] | NUMERIC | GEO | GEOSHAPE [FLAT | SPHERICAL] \
+             | VECTOR <FLAT | HNSW> nargs <TYPE <FLOAT32 | FLOAT64 | FLOAT16 \
+             | BFLOAT16> DIM count DISTANCE_METRIC <COSINE | L2 | IP> [attribute value ...]>> \
+             [INDEXMISSING] [SORTABLE [UNF]] [NOINDEX] ...>",
+        ),
         keys: Keys::NONE,
         tips: Tips::None,
         summary: "Adds fields to an index.",
@@ -133,6 +192,7 @@ pub(super) static COMMANDS: &[&Spec] = &[
     &Spec {
         name: "ft.dropindex",
         arity: -2,
+        syntax: Syntax("index:string [DD]"),
         keys: Keys::NONE,
         tips: Tips::None,
         summary: "Drops an index, and with DD its documents.",
@@ -142,6 +202,7 @@ pub(super) static COMMANDS: &[&Spec] = &[
     &Spec {
         name: "ft.aliasadd",
         arity: 3,
+        syntax: Syntax("alias index:string"),
         keys: Keys::NONE,
         tips: Tips::None,
         summary: "Gives an index a further name.",
@@ -150,6 +211,7 @@ pub(super) static COMMANDS: &[&Spec] = &[
     &Spec {
         name: "ft.aliasupdate",
         arity: 3,
+        syntax: Syntax("alias index:string"),
         keys: Keys::NONE,
         tips: Tips::None,
         summary: "Adds an alias, or moves it to another index.",
@@ -158,6 +220,7 @@ pub(super) static COMMANDS: &[&Spec] = &[
     &Spec {
         name: "ft.aliasdel",
         arity: 2,
+        syntax: Syntax("alias"),
         keys: Keys::NONE,
         tips: Tips::None,
         summary: "Deletes an alias.",

@@ -6,8 +6,8 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use hashbrown::HashMap;
 use tercet_commands::{
-    Args, Call, CommandError, Flag, GROUPS, KeyUse, Positions, Property, QUOTED_BYTES_MAX, quoted, quoted_to,
-    wrong_arity,
+    Args, Argument, Call, CommandError, Flag, GROUPS, KeyUse, Positions, Property, QUOTED_BYTES_MAX,
+    SyntaxError, quoted, quoted_to, wrong_arity,
 };
 use tercet_common::{Database, UnixMillis};
 
@@ -50,6 +50,8 @@ pub struct Entry {
     pub words: usize,
     /// The fixed positions of the command's keys, joined from its key specifications.
     pub positions: Positions,
+    /// The tree of the command's arguments, parsed from its syntax.
+    pub arguments: Vec<Argument>,
     /// The properties in the command's row, followed by those of its container if it is a subcommand.
     pub properties: Vec<Property>,
     subcommands: HashMap<&'static [u8], usize>,
@@ -173,6 +175,8 @@ pub enum TableError {
     KeyFlags(String),
     #[error("`{0}` has neither handler nor subcommands, or subcommands of subcommands")]
     Subcommands(String),
+    #[error("`{0}` has a mistake in its syntax: {1}")]
+    Syntax(String, SyntaxError),
 }
 
 /// All commands and subcommands, with their lookup by name. The rows are validated once, when the
@@ -212,6 +216,8 @@ impl CommandTable {
     ) -> Result<usize, TableError> {
         let words = if container.is_some() { 2 } else { 1 };
         check(spec, name, words)?;
+        let arguments =
+            spec.syntax.arguments().map_err(|error| TableError::Syntax(name.to_owned(), error))?;
         let id = self.entries.len();
         let (overlap, positions) = (overlap(spec), spec.keys.positions());
         let inherited: &[Property] = container.map_or(&[], |container| container.properties);
@@ -223,6 +229,7 @@ impl CommandTable {
             overlap,
             words,
             positions,
+            arguments,
             properties,
             subcommands: HashMap::new(),
         });
@@ -347,7 +354,7 @@ fn unknown_subcommand(container: &str, sub: &[u8]) -> CommandError {
 
 #[cfg(test)]
 mod tests {
-    use tercet_commands::{KeyFlags, KeySpec, Keys, Reply, Tips};
+    use tercet_commands::{KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
     use tercet_runner::Pending;
 
     use super::*;
@@ -360,6 +367,7 @@ mod tests {
     const ROW: Spec = Spec {
         name: "test",
         arity: -1,
+        syntax: Syntax::NONE,
         flags: &[],
         keys: Keys::NONE,
         tips: Tips::None,
@@ -396,6 +404,8 @@ mod tests {
         assert_eq!(refusal(Spec { arity: 0, ..ROW }), TableError::Arity("test".into()));
         assert_eq!(refusal(Spec { name: "Test", ..ROW }), TableError::Name("Test".into()));
         assert_eq!(refusal(Spec { run: None, ..ROW }), TableError::Subcommands("test".into()));
+        let unclosed = TableError::Syntax("test".into(), SyntaxError::Unclosed);
+        assert_eq!(refusal(Spec { syntax: Syntax("[key"), ..ROW }), unclosed);
         const FIRST: Keys = Keys(&[KeySpec::at(1, KeyFlags::READ)]);
         assert_eq!(refusal(Spec { keys: FIRST, ..ROW }), TableError::Keys("test".into()));
 

@@ -66,6 +66,10 @@ async function run(line) {
   log.scrollTop = log.scrollHeight;
   try {
     const words = wordsOf(line);
+    if (/^(help|\?)$/i.test(words[0])) {
+      waiting.replaceWith(element("pre", await helpOn(words.slice(1), task.signal)));
+      return;
+    }
     const danger = dangerOf(words, db);
     if (danger && !confirm(`${danger} Run it?`)) throw new Error("The command was not run.");
     const isSelect = /^select$/i.test(words[0]);
@@ -77,8 +81,9 @@ async function run(line) {
     // This is how fetch reports a lost connection.
     const isLost = error instanceof TypeError || task.signal.aborted;
     waiting.replaceWith(failure(isLost ? "No reply arrived. The command may have run." : error));
+  } finally {
+    log.scrollTop = log.scrollHeight;
   }
-  log.scrollTop = log.scrollHeight;
 }
 
 if (document.getElementById("console")) {

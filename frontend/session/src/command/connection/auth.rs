@@ -1,6 +1,6 @@
 //! AUTH.
 
-use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Tips};
+use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Syntax, Tips};
 use tercet_runner::Pending;
 
 use super::ROW;
@@ -10,6 +10,7 @@ use crate::command::{Handler, SessionContext, Spec};
 pub(super) static AUTH: Spec = Spec {
     name: "auth",
     arity: -2,
+    syntax: Syntax("[username] password"),
     flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast, Flag::NoAuth, Flag::AllowBusy],
     keys: Keys::NONE,
     tips: Tips::None,

@@ -1,6 +1,6 @@
 //! HELLO: version of the protocol, authentication and name in one round trip.
 
-use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Tips, parse_i64, quoted};
+use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Syntax, Tips, parse_i64, quoted};
 use tercet_runner::Pending;
 
 use super::ROW;
@@ -13,6 +13,7 @@ use crate::{Version, discovery};
 pub(super) static HELLO: Spec = Spec {
     name: "hello",
     arity: -1,
+    syntax: Syntax("[protover [AUTH username password] [SETNAME name]]"),
     flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast, Flag::NoAuth, Flag::AllowBusy],
     keys: Keys::NONE,
     tips: Tips::None,

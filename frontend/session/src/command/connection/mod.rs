@@ -7,7 +7,7 @@ mod ping;
 mod quit;
 mod select;
 
-use tercet_commands::{Category, Flag, Keys, Tips};
+use tercet_commands::{Category, Flag, Keys, Syntax, Tips};
 
 pub(crate) use self::client::list::describe as describe_client;
 use super::Spec;
@@ -27,6 +27,7 @@ pub static COMMANDS: &[&Spec] = &[
 static ROW: Spec = Spec {
     name: "",
     arity: 1,
+    syntax: Syntax::NONE,
     flags: &[Flag::NoScript, Flag::Loading, Flag::Stale],
     keys: Keys::NONE,
     tips: Tips::None,

@@ -1,6 +1,8 @@
 //! PING, ECHO.
 
-use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Tips, wrong_arity};
+use tercet_commands::{
+    Args, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Syntax, Tips, wrong_arity,
+};
 use tercet_runner::Pending;
 
 use super::ROW;
@@ -9,6 +11,7 @@ use crate::command::{Handler, SessionContext, Spec};
 pub(super) static PING: Spec = Spec {
     name: "ping",
     arity: -1,
+    syntax: Syntax("[message]"),
     flags: &[Flag::Fast],
     keys: Keys::NONE,
     tips: Tips::AllShards(ResponsePolicy::AllSucceeded),
@@ -22,6 +25,7 @@ pub(super) static PING: Spec = Spec {
 pub(super) static ECHO: Spec = Spec {
     name: "echo",
     arity: 2,
+    syntax: Syntax("message"),
     flags: &[Flag::Loading, Flag::Stale, Flag::Fast],
     keys: Keys::NONE,
     tips: Tips::None,

@@ -1,6 +1,6 @@
 //! QUIT, RESET.
 
-use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Tips};
+use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Syntax, Tips};
 use tercet_runner::Pending;
 
 use super::ROW;
@@ -12,6 +12,7 @@ const FLAGS: &[Flag] =
 pub(super) static QUIT: Spec = Spec {
     name: "quit",
     arity: -1,
+    syntax: Syntax::NONE,
     flags: FLAGS,
     keys: Keys::NONE,
     tips: Tips::None,
@@ -25,6 +26,7 @@ pub(super) static QUIT: Spec = Spec {
 pub(super) static RESET: Spec = Spec {
     name: "reset",
     arity: 1,
+    syntax: Syntax::NONE,
     flags: FLAGS,
     keys: Keys::NONE,
     tips: Tips::None,

@@ -1,6 +1,6 @@
 //! SELECT.
 
-use tercet_commands::{Args, CommandError, Flag, Keys, Reply, Tips};
+use tercet_commands::{Args, CommandError, Flag, Keys, Reply, Syntax, Tips};
 use tercet_runner::Pending;
 
 use super::ROW;
@@ -9,6 +9,7 @@ use crate::command::{Handler, SessionContext, Spec};
 pub(super) static SELECT: Spec = Spec {
     name: "select",
     arity: 2,
+    syntax: Syntax("db"),
     flags: &[Flag::Loading, Flag::Stale, Flag::Fast],
     keys: Keys::NONE,
     tips: Tips::None,

@@ -1,6 +1,6 @@
-//! `FLUSHALL [ASYNC | SYNC]`, `FLUSHDB [ASYNC | SYNC]`
+//! The commands FLUSHALL and FLUSHDB.
 
-use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, ResponsePolicy, Tips};
+use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, ResponsePolicy, Syntax, Tips};
 use tercet_common::Databases;
 use tercet_coordinator::Coordinator;
 use tercet_runner::{Pending, atomic};
@@ -10,6 +10,7 @@ use crate::command::{Handler, Spec};
 pub(super) static FLUSHALL: Spec = Spec {
     name: "flushall",
     arity: -1,
+    syntax: Syntax("[ASYNC | SYNC]"),
     flags: &[Flag::Write],
     keys: Keys::NONE,
     tips: Tips::AllShards(ResponsePolicy::AllSucceeded),
@@ -26,6 +27,7 @@ pub(super) static FLUSHALL: Spec = Spec {
 
 pub(super) static FLUSHDB: Spec = Spec {
     name: "flushdb",
+    syntax: Syntax("[ASYNC | SYNC]"),
     keys: Keys::NONE,
     tips: Tips::AllShards(ResponsePolicy::AllSucceeded),
     summary: "Remove all keys from the current database.",

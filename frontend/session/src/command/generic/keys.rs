@@ -1,7 +1,7 @@
-//! `KEYS pattern`, `RANDOMKEY` and `DBSIZE`, which list, sample and count the keys of a database.
+//! KEYS, RANDOMKEY and DBSIZE, which list, sample and count the keys of a database.
 
 use tercet_commands::glob::glob_match;
-use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, ResponsePolicy, Tips};
+use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, ResponsePolicy, Syntax, Tips};
 use tercet_common::{Database, KeyFilter, KeyHash, PartitionId};
 use tercet_coordinator::{Accuracy, Coordinator, OpError, RowId};
 use tercet_runner::Pending;
@@ -12,6 +12,7 @@ use crate::command::{Handler, Spec};
 pub(super) static KEYS: Spec = Spec {
     name: "keys",
     arity: 2,
+    syntax: Syntax("pattern"),
     flags: &[Flag::ReadOnly],
     keys: Keys::NONE,
     tips: Tips::AllShards(ResponsePolicy::Concatenate),
@@ -30,6 +31,7 @@ pub(super) static KEYS: Spec = Spec {
 pub(super) static RANDOMKEY: Spec = Spec {
     name: "randomkey",
     arity: 1,
+    syntax: Syntax::NONE,
     keys: Keys::NONE,
     tips: Tips::AllShards(ResponsePolicy::Special),
     categories: &[Category::Keyspace],
@@ -43,6 +45,7 @@ pub(super) static RANDOMKEY: Spec = Spec {
 pub(super) static DBSIZE: Spec = Spec {
     name: "dbsize",
     arity: 1,
+    syntax: Syntax::NONE,
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys::NONE,
     tips: Tips::AllShards(ResponsePolicy::Sum),

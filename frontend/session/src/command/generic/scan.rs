@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tercet_commands::glob::glob_match;
-use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, Tips};
+use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, Syntax, Tips};
 use tercet_common::{DataType, Database, KeyFilter, KeyHash, ListedKey, PARTITIONS, PartitionId};
 use tercet_coordinator::read_ahead::{self, Ahead, NUMBER_BITS, ScanNumber};
 use tercet_coordinator::{Coordinator, OpError, RowId};
@@ -32,6 +32,7 @@ use crate::command::{Handler, Spec};
 pub(super) static SCAN: Spec = Spec {
     name: "scan",
     arity: -2,
+    syntax: Syntax("cursor [MATCH pattern] [COUNT count] [TYPE type]"),
     flags: &[Flag::ReadOnly],
     keys: Keys::NONE,
     tips: Tips::Special,

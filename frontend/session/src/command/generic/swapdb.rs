@@ -1,6 +1,6 @@
-//! `SWAPDB index1 index2`
+//! The command SWAPDB.
 
-use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, Tips};
+use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, Syntax, Tips};
 use tercet_common::Database;
 use tercet_coordinator::Coordinator;
 use tercet_runner::Pending;
@@ -10,6 +10,7 @@ use crate::command::{Handler, Spec};
 pub(super) static SWAPDB: Spec = Spec {
     name: "swapdb",
     arity: 3,
+    syntax: Syntax("db1 db2"),
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys::NONE,
     tips: Tips::None,

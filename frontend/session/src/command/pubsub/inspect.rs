@@ -1,7 +1,7 @@
 //! PUBSUB and its subcommands.
 
 use tercet_commands::glob::glob_match;
-use tercet_commands::{Args, CommandError, Flag, Keys, Reply, Tips, wrong_subcommand_arity};
+use tercet_commands::{Args, CommandError, Flag, Keys, Reply, Syntax, Tips, wrong_subcommand_arity};
 use tercet_coordinator::Coordinator;
 use tercet_hub::channels::Kind;
 use tercet_runner::Pending;
@@ -12,6 +12,7 @@ use crate::command::{Handler, Spec};
 
 static ROW: Spec = Spec {
     arity: -2,
+    syntax: Syntax::NONE,
     flags: &[Flag::PubSub, Flag::Loading, Flag::Stale],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -25,6 +26,7 @@ static ROW: Spec = Spec {
 
 pub(super) static PUBSUB: Spec = Spec {
     name: "pubsub",
+    syntax: Syntax::NONE,
     flags: &[],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -33,6 +35,7 @@ pub(super) static PUBSUB: Spec = Spec {
     subcommands: &[
         &Spec {
             name: "channels",
+            syntax: Syntax("[pattern]"),
             keys: Keys::NONE,
             tips: Tips::None,
             summary: "Lists the channels that have subscribers.",
@@ -42,6 +45,7 @@ pub(super) static PUBSUB: Spec = Spec {
         &Spec {
             name: "help",
             arity: 2,
+            syntax: Syntax::NONE,
             flags: &[Flag::Loading, Flag::Stale],
             keys: Keys::NONE,
             tips: Tips::None,
@@ -54,6 +58,7 @@ pub(super) static PUBSUB: Spec = Spec {
         &Spec {
             name: "numpat",
             arity: 2,
+            syntax: Syntax::NONE,
             keys: Keys::NONE,
             tips: Tips::None,
             summary: "Counts the patterns that have subscribers.",
@@ -63,6 +68,7 @@ pub(super) static PUBSUB: Spec = Spec {
         },
         &Spec {
             name: "numsub",
+            syntax: Syntax("[channel ...]"),
             keys: Keys::NONE,
             tips: Tips::None,
             summary: "Counts the subscribers of channels.",
@@ -71,6 +77,7 @@ pub(super) static PUBSUB: Spec = Spec {
         },
         &Spec {
             name: "shardchannels",
+            syntax: Syntax("[pattern]"),
             keys: Keys::NONE,
             tips: Tips::None,
             summary: "Lists the shard channels that have subscribers.",
@@ -80,6 +87,7 @@ pub(super) static PUBSUB: Spec = Spec {
         },
         &Spec {
             name: "shardnumsub",
+            syntax: Syntax("[channel ...]"),
             keys: Keys::NONE,
             tips: Tips::None,
             summary: "Counts the subscribers of shard channels.",

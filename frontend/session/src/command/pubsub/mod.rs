@@ -4,7 +4,7 @@ mod inspect;
 mod subscribe;
 
 use tercet_commands::{
-    Args, Call, CommandError, Flag, KeyFlags, KeySpec, Keys, Message, Property, Reply, Tips,
+    Args, Call, CommandError, Flag, KeyFlags, KeySpec, Keys, Message, Property, Reply, Syntax, Tips,
 };
 use tercet_common::key::KEY_BYTES_MAX;
 
@@ -30,6 +30,7 @@ const NAME_BYTES_MAX: usize = KEY_BYTES_MAX + 1024;
 static PUBLISH: Spec = Spec {
     name: "publish",
     arity: 3,
+    syntax: Syntax("channel message"),
     flags: &[Flag::PubSub, Flag::Loading, Flag::Stale, Flag::Fast],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -47,6 +48,7 @@ static PUBLISH: Spec = Spec {
 
 static SPUBLISH: Spec = Spec {
     name: "spublish",
+    syntax: Syntax("channel message"),
     keys: Keys(&[KeySpec::at(1, KeyFlags::NOT_KEY)]),
     tips: Tips::None,
     summary: "Sends a message to the subscribers of a shard channel.",

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tercet_commands::{Args, CommandError, Flag, KeyFlags, KeySpec, Keys, Property, Reply, Tips};
+use tercet_commands::{Args, CommandError, Flag, KeyFlags, KeySpec, Keys, Property, Reply, Syntax, Tips};
 use tercet_hub::Hub;
 use tercet_hub::channels::{Kind, Subscriptions};
 use tercet_hub::inbox::{Inbox, Push};
@@ -19,6 +19,7 @@ const SUBSCRIPTIONS_BYTES_MAX: usize = 512 * 1024 * 1024;
 pub(super) static SUBSCRIBE: Spec = Spec {
     name: "subscribe",
     arity: -2,
+    syntax: Syntax("channel [channel ...]"),
     flags: &[Flag::PubSub, Flag::NoScript, Flag::Loading, Flag::Stale],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -33,6 +34,7 @@ pub(super) static SUBSCRIBE: Spec = Spec {
 pub(super) static UNSUBSCRIBE: Spec = Spec {
     name: "unsubscribe",
     arity: -1,
+    syntax: Syntax("[channel ...]"),
     keys: Keys::NONE,
     tips: Tips::None,
     properties: &[Property::Unsubscribes, Property::OnSentinelPort],
@@ -43,6 +45,7 @@ pub(super) static UNSUBSCRIBE: Spec = Spec {
 
 pub(super) static PSUBSCRIBE: Spec = Spec {
     name: "psubscribe",
+    syntax: Syntax("pattern [pattern ...]"),
     keys: Keys::NONE,
     tips: Tips::None,
     properties: &[Property::SubscribesToPatterns, Property::OnSentinelPort],
@@ -54,6 +57,7 @@ pub(super) static PSUBSCRIBE: Spec = Spec {
 pub(super) static PUNSUBSCRIBE: Spec = Spec {
     name: "punsubscribe",
     arity: -1,
+    syntax: Syntax("[pattern ...]"),
     keys: Keys::NONE,
     tips: Tips::None,
     properties: &[Property::Unsubscribes, Property::OnSentinelPort],
@@ -64,6 +68,7 @@ pub(super) static PUNSUBSCRIBE: Spec = Spec {
 
 pub(super) static SSUBSCRIBE: Spec = Spec {
     name: "ssubscribe",
+    syntax: Syntax("channel [channel ...]"),
     keys: Keys(&[KeySpec::range(1, -1, KeyFlags::NOT_KEY)]),
     tips: Tips::None,
     properties: &[Property::Subscribes],
@@ -76,6 +81,7 @@ pub(super) static SSUBSCRIBE: Spec = Spec {
 pub(super) static SUNSUBSCRIBE: Spec = Spec {
     name: "sunsubscribe",
     arity: -1,
+    syntax: Syntax("[channel ...]"),
     keys: Keys(&[KeySpec::range(1, -1, KeyFlags::NOT_KEY)]),
     tips: Tips::None,
     properties: &[Property::Unsubscribes],

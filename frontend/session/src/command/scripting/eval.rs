@@ -1,6 +1,8 @@
-//! `EVAL script numkeys [key …] [arg …]`, EVALSHA, FCALL, and their read-only forms.
+//! EVAL, EVALSHA, FCALL, and their read-only forms.
 
-use tercet_commands::{Args, CodeSource, CommandError, Flag, KeyFlags, KeySpec, Keys, Property, Tips};
+use tercet_commands::{
+    Args, CodeSource, CommandError, Flag, KeyFlags, KeySpec, Keys, Property, Syntax, Tips,
+};
 use tercet_runner::Pending;
 
 use super::ROW;
@@ -22,6 +24,7 @@ const MAY_READ: &str = "We cannot tell how the keys will be used so we assume th
 /// The default fields for the rows of the commands that run code.
 static RUNS_CODE: Spec = Spec {
     arity: -3,
+    syntax: Syntax::NONE,
     flags: &[Flag::NoScript, Flag::Stale, Flag::SkipMonitor, Flag::NoMandatoryKeys, Flag::MovableKeys],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -31,6 +34,7 @@ static RUNS_CODE: Spec = Spec {
 
 pub(super) static EVAL: Spec = Spec {
     name: "eval",
+    syntax: Syntax("script numkeys [key ...] [arg ...]"),
     keys: Keys(&[KeySpec::counted(2, KeyFlags::READ_CHANGE).noting(MAY_WRITE)]),
     tips: Tips::None,
     properties: &[Property::Runs(CodeSource::Text)],
@@ -42,6 +46,7 @@ pub(super) static EVAL: Spec = Spec {
 
 pub(super) static EVAL_RO: Spec = Spec {
     name: "eval_ro",
+    syntax: Syntax("script numkeys [key ...] [arg ...]"),
     flags: READ_ONLY,
     keys: Keys(&[KeySpec::counted(2, KeyFlags::READ).noting(MAY_READ)]),
     tips: Tips::None,
@@ -53,6 +58,7 @@ pub(super) static EVAL_RO: Spec = Spec {
 
 pub(super) static EVALSHA: Spec = Spec {
     name: "evalsha",
+    syntax: Syntax("sha1 numkeys [key ...] [arg ...]"),
     keys: Keys(&[KeySpec::counted(2, KeyFlags::READ_CHANGE)]),
     tips: Tips::None,
     properties: &[Property::Runs(CodeSource::Sha)],
@@ -64,6 +70,7 @@ pub(super) static EVALSHA: Spec = Spec {
 
 pub(super) static EVALSHA_RO: Spec = Spec {
     name: "evalsha_ro",
+    syntax: Syntax("sha1 numkeys [key ...] [arg ...]"),
     flags: READ_ONLY,
     keys: Keys(&[KeySpec::counted(2, KeyFlags::READ)]),
     tips: Tips::None,
@@ -75,6 +82,7 @@ pub(super) static EVALSHA_RO: Spec = Spec {
 
 pub(super) static FCALL: Spec = Spec {
     name: "fcall",
+    syntax: Syntax("function numkeys [key ...] [arg ...]"),
     keys: Keys(&[KeySpec::counted(2, KeyFlags::READ_CHANGE).noting(MAY_WRITE)]),
     tips: Tips::None,
     properties: &[Property::Runs(CodeSource::Function)],
@@ -86,6 +94,7 @@ pub(super) static FCALL: Spec = Spec {
 
 pub(super) static FCALL_RO: Spec = Spec {
     name: "fcall_ro",
+    syntax: Syntax("function numkeys [key ...] [arg ...]"),
     flags: READ_ONLY,
     keys: Keys(&[KeySpec::counted(2, KeyFlags::READ).noting(MAY_READ)]),
     tips: Tips::None,

@@ -2,7 +2,8 @@
 
 use tercet_commands::rdb::restore_functions;
 use tercet_commands::{
-    Args, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Tips, quoted, wrong_subcommand_arity,
+    Args, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Syntax, Tips, quoted,
+    wrong_subcommand_arity,
 };
 use tercet_runner::{Failure, Pending};
 use tercet_scripts::{Libraries, Library, RestorePolicy};
@@ -18,6 +19,7 @@ use crate::scripting::running::Kind;
 pub(super) static FUNCTION: Spec = Spec {
     name: "function",
     arity: -2,
+    syntax: Syntax::NONE,
     flags: &[],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -28,6 +30,7 @@ pub(super) static FUNCTION: Spec = Spec {
         &Spec {
             name: "delete",
             arity: 3,
+            syntax: Syntax("library"),
             flags: &[Flag::Write, Flag::NoScript],
             keys: Keys::NONE,
             tips: Tips::AllShards(ResponsePolicy::AllSucceeded),
@@ -39,6 +42,7 @@ pub(super) static FUNCTION: Spec = Spec {
         &Spec {
             name: "dump",
             arity: 2,
+            syntax: Syntax::NONE,
             keys: Keys::NONE,
             tips: Tips::None,
             properties: &[Property::ShowsFunctions],
@@ -50,6 +54,7 @@ pub(super) static FUNCTION: Spec = Spec {
         &Spec {
             name: "flush",
             arity: -2,
+            syntax: Syntax("[ASYNC | SYNC]"),
             flags: &[Flag::Write, Flag::NoScript],
             keys: Keys::NONE,
             tips: Tips::AllShards(ResponsePolicy::AllSucceeded),
@@ -60,6 +65,7 @@ pub(super) static FUNCTION: Spec = Spec {
         &Spec {
             name: "help",
             arity: 2,
+            syntax: Syntax::NONE,
             flags: &[Flag::Loading, Flag::Stale],
             keys: Keys::NONE,
             tips: Tips::None,
@@ -70,6 +76,7 @@ pub(super) static FUNCTION: Spec = Spec {
         &Spec {
             name: "kill",
             arity: 2,
+            syntax: Syntax::NONE,
             flags: &[Flag::NoScript, Flag::AllowBusy],
             keys: Keys::NONE,
             tips: Tips::AllShards(ResponsePolicy::OneSucceeded),
@@ -82,6 +89,7 @@ pub(super) static FUNCTION: Spec = Spec {
         &Spec {
             name: "list",
             arity: -2,
+            syntax: Syntax("[LIBRARYNAME pattern] [WITHCODE]"),
             keys: Keys::NONE,
             tips: Tips::None,
             properties: &[Property::ShowsFunctions],
@@ -93,6 +101,7 @@ pub(super) static FUNCTION: Spec = Spec {
         &Spec {
             name: "load",
             arity: -3,
+            syntax: Syntax("[REPLACE] code"),
             flags: &[Flag::Write, Flag::DenyOom, Flag::NoScript],
             keys: Keys::NONE,
             tips: Tips::AllShards(ResponsePolicy::AllSucceeded),
@@ -104,6 +113,7 @@ pub(super) static FUNCTION: Spec = Spec {
         &Spec {
             name: "restore",
             arity: -3,
+            syntax: Syntax("serialized-value [FLUSH | APPEND | REPLACE]"),
             flags: &[Flag::Write, Flag::DenyOom, Flag::NoScript],
             keys: Keys::NONE,
             tips: Tips::AllShards(ResponsePolicy::AllSucceeded),
@@ -115,6 +125,7 @@ pub(super) static FUNCTION: Spec = Spec {
         &Spec {
             name: "stats",
             arity: 2,
+            syntax: Syntax::NONE,
             flags: &[Flag::NoScript, Flag::AllowBusy],
             keys: Keys::NONE,
             tips: Tips::AllShards(ResponsePolicy::Special),

@@ -6,7 +6,7 @@ mod script;
 
 use std::sync::Arc;
 
-use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, Tips};
+use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, Syntax, Tips};
 use tercet_runner::{Failure, Pending, atomic};
 
 use super::{SessionContext, Spec};
@@ -28,6 +28,7 @@ pub static COMMANDS: &[&Spec] = &[
 static ROW: Spec = Spec {
     name: "",
     arity: 2,
+    syntax: Syntax::NONE,
     flags: &[Flag::NoScript],
     keys: Keys::NONE,
     tips: Tips::None,

@@ -1,6 +1,6 @@
 //! SCRIPT and its subcommands.
 
-use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Tips};
+use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Syntax, Tips};
 use tercet_runner::Pending;
 
 use super::{ROW, is_flush_mode, kill, start};
@@ -12,6 +12,7 @@ use crate::scripting::running::Kind;
 pub(super) static SCRIPT: Spec = Spec {
     name: "script",
     arity: -2,
+    syntax: Syntax::NONE,
     flags: &[],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -23,6 +24,7 @@ pub(super) static SCRIPT: Spec = Spec {
         &Spec {
             name: "debug",
             arity: 3,
+            syntax: Syntax("NO"),
             keys: Keys::NONE,
             tips: Tips::None,
             summary: "Accepts NO.",
@@ -34,6 +36,7 @@ pub(super) static SCRIPT: Spec = Spec {
         &Spec {
             name: "exists",
             arity: -3,
+            syntax: Syntax("sha1 [sha1 ...]"),
             keys: Keys::NONE,
             tips: Tips::AllShards(ResponsePolicy::LogicalAnd),
             summary: "Tells for each SHA-1 whether its script is stored.",
@@ -45,6 +48,7 @@ pub(super) static SCRIPT: Spec = Spec {
         &Spec {
             name: "flush",
             arity: -2,
+            syntax: Syntax("[ASYNC | SYNC]"),
             keys: Keys::NONE,
             tips: Tips::AllNodes(ResponsePolicy::AllSucceeded),
             properties: &[Property::NotRepeatable],
@@ -57,6 +61,7 @@ pub(super) static SCRIPT: Spec = Spec {
         &Spec {
             name: "help",
             arity: 2,
+            syntax: Syntax::NONE,
             flags: &[Flag::Loading, Flag::Stale],
             keys: Keys::NONE,
             tips: Tips::None,
@@ -68,6 +73,7 @@ pub(super) static SCRIPT: Spec = Spec {
         &Spec {
             name: "kill",
             arity: 2,
+            syntax: Syntax::NONE,
             flags: &[Flag::NoScript, Flag::AllowBusy],
             keys: Keys::NONE,
             tips: Tips::AllShards(ResponsePolicy::OneSucceeded),
@@ -81,6 +87,7 @@ pub(super) static SCRIPT: Spec = Spec {
         &Spec {
             name: "load",
             arity: 3,
+            syntax: Syntax("script"),
             flags: &[Flag::NoScript, Flag::Stale],
             keys: Keys::NONE,
             tips: Tips::AllNodes(ResponsePolicy::AllSucceeded),

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use tercet_commands::{
-    Args, Category, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Tips, quoted,
+    Args, Category, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Syntax, Tips, quoted,
     wrong_subcommand_arity,
 };
 use tercet_runner::{Pending, atomic};
@@ -23,6 +23,7 @@ const LOG_COUNT_DEFAULT: i64 = 10;
 pub(super) static ACL: Spec = Spec {
     name: "acl",
     arity: -2,
+    syntax: Syntax::NONE,
     flags: &[],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -33,6 +34,7 @@ pub(super) static ACL: Spec = Spec {
         &Spec {
             name: "cat",
             arity: -2,
+            syntax: Syntax("[category]"),
             flags: NOT_ADMIN,
             keys: Keys::NONE,
             tips: Tips::None,
@@ -44,6 +46,7 @@ pub(super) static ACL: Spec = Spec {
         &Spec {
             name: "deluser",
             arity: -3,
+            syntax: Syntax("username [username ...]"),
             keys: Keys::NONE,
             tips: Tips::AllNodes(ResponsePolicy::AllSucceeded),
             properties: &[Property::GrantsAccess, Property::NotRepeatable],
@@ -56,6 +59,7 @@ pub(super) static ACL: Spec = Spec {
         &Spec {
             name: "dryrun",
             arity: -4,
+            syntax: Syntax("username command [arg ...]"),
             keys: Keys::NONE,
             tips: Tips::None,
             summary: "Tells whether a user may run a command.",
@@ -66,6 +70,7 @@ pub(super) static ACL: Spec = Spec {
         &Spec {
             name: "genpass",
             arity: -2,
+            syntax: Syntax("[bits]"),
             flags: NOT_ADMIN,
             keys: Keys::NONE,
             tips: Tips::None,
@@ -77,6 +82,7 @@ pub(super) static ACL: Spec = Spec {
         &Spec {
             name: "getuser",
             arity: 3,
+            syntax: Syntax("username"),
             keys: Keys::NONE,
             tips: Tips::None,
             summary: "Describes a user.",
@@ -88,6 +94,7 @@ pub(super) static ACL: Spec = Spec {
         &Spec {
             name: "list",
             arity: 2,
+            syntax: Syntax::NONE,
             keys: Keys::NONE,
             tips: Tips::None,
             summary: "Returns the rules of all users.",
@@ -99,6 +106,7 @@ pub(super) static ACL: Spec = Spec {
         &Spec {
             name: "load",
             arity: 2,
+            syntax: Syntax::NONE,
             keys: Keys::NONE,
             tips: Tips::None,
             summary: "Reads the stored users again.",
@@ -111,6 +119,7 @@ pub(super) static ACL: Spec = Spec {
         &Spec {
             name: "log",
             arity: -2,
+            syntax: Syntax("[count | RESET]"),
             keys: Keys::NONE,
             tips: Tips::None,
             summary: "Returns or clears the recent denials and failed logins.",
@@ -121,6 +130,7 @@ pub(super) static ACL: Spec = Spec {
         &Spec {
             name: "save",
             arity: 2,
+            syntax: Syntax::NONE,
             keys: Keys::NONE,
             tips: Tips::AllNodes(ResponsePolicy::AllSucceeded),
             summary: "Confirms that the users are stored.",
@@ -132,6 +142,7 @@ pub(super) static ACL: Spec = Spec {
         &Spec {
             name: "setuser",
             arity: -3,
+            syntax: Syntax("username [rule ...]"),
             keys: Keys::NONE,
             tips: Tips::AllNodes(ResponsePolicy::AllSucceeded),
             properties: &[
@@ -148,6 +159,7 @@ pub(super) static ACL: Spec = Spec {
         &Spec {
             name: "users",
             arity: 2,
+            syntax: Syntax::NONE,
             keys: Keys::NONE,
             tips: Tips::None,
             summary: "Returns the names of all users.",
@@ -159,6 +171,7 @@ pub(super) static ACL: Spec = Spec {
         &Spec {
             name: "whoami",
             arity: 2,
+            syntax: Syntax::NONE,
             flags: NOT_ADMIN,
             keys: Keys::NONE,
             tips: Tips::None,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tercet_commands::{Args, Call, CommandError, Flag, Keys, Lookup, Property, Reply, Tips};
+use tercet_commands::{Args, Call, CommandError, Flag, Keys, Lookup, Property, Reply, Syntax, Tips};
 use tercet_config::DebugCommands;
 use tercet_runner::Pending;
 
@@ -16,6 +16,7 @@ const SLEEP_MAX_SECONDS: f64 = 60.0;
 pub(super) static DEBUG: Spec = Spec {
     name: "debug",
     arity: -2,
+    syntax: Syntax::NONE,
     keys: Keys::NONE,
     tips: Tips::None,
     properties: &[Property::OwnSubcommands],
@@ -27,6 +28,7 @@ pub(super) static DEBUG: Spec = Spec {
         &Spec {
             name: "jmap",
             arity: 2,
+            syntax: Syntax::NONE,
             keys: Keys::NONE,
             tips: Tips::None,
             summary: "Returns Linux's summary of the frontend's memory mappings.",
@@ -38,6 +40,7 @@ pub(super) static DEBUG: Spec = Spec {
         &Spec {
             name: "object",
             arity: 3,
+            syntax: Syntax("key:string"),
             keys: Keys::NONE,
             tips: Tips::None,
             summary: "Returns the encoding, stored size and partition of a key.",
@@ -49,6 +52,7 @@ pub(super) static DEBUG: Spec = Spec {
         &Spec {
             name: "sleep",
             arity: 3,
+            syntax: Syntax("seconds:double"),
             flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
             keys: Keys::NONE,
             tips: Tips::None,

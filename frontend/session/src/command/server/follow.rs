@@ -1,16 +1,11 @@
-//! The commands that `tercet import --follow`, `tercet promote` and `tercet demote` are built on:
-//!
-//! ```text
-//! FOLLOW HELLO        FOLLOW PROMOTE [FORCE]     FOLLOW FORGET identity
-//! FOLLOW TAKE frame…  FOLLOW DEMOTE [PLANNED]    FOLLOW STATUS
-//! FOLLOW BEGIN source role cursor, FOLLOW LOAD|FINISH|APPLY from to steps…   the stream of release 0.5
-//! ```
+//! FOLLOW, on which `tercet import --follow`, `tercet promote` and `tercet demote` are built. Its subcommands
+//! BEGIN, LOAD, FINISH and APPLY are the stream of release 0.5.
 //!
 //! A frame or the steps may be divided anywhere, so that no argument exceeds `value-bytes-max`.
 
 use std::sync::atomic::Ordering;
 
-use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Tips};
+use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Syntax, Tips};
 use tercet_coordinator::databases::role::Role;
 use tercet_coordinator::{Busy, OpError};
 use tercet_followers::{Applied, Part};
@@ -26,6 +21,7 @@ use crate::growth::DISKS_SHORT;
 const NAME_BYTES_MAX: usize = 256;
 
 static OWN: Spec = Spec {
+    syntax: Syntax::NONE,
     since: "7.2.0",
     flags: &[Flag::Write, Flag::Admin, Flag::NoScript, Flag::NoMulti],
     keys: Keys::NONE,
@@ -34,6 +30,7 @@ static OWN: Spec = Spec {
 };
 static STEPS: Spec = Spec {
     arity: -4,
+    syntax: Syntax::NONE,
     keys: Keys::NONE,
     tips: Tips::None,
     complexity: "O(N) where N is the size of the steps.",
@@ -43,6 +40,7 @@ static STEPS: Spec = Spec {
 pub(super) static FOLLOW: Spec = Spec {
     name: "follow",
     arity: -2,
+    syntax: Syntax::NONE,
     flags: &[],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -53,6 +51,7 @@ pub(super) static FOLLOW: Spec = Spec {
     subcommands: &[
         &Spec {
             name: "apply",
+            syntax: Syntax("from to [step ...]"),
             keys: Keys::NONE,
             tips: Tips::None,
             properties: &[Property::ChangesAllKeys],
@@ -63,6 +62,7 @@ pub(super) static FOLLOW: Spec = Spec {
         &Spec {
             name: "begin",
             arity: 5,
+            syntax: Syntax("source:string role cursor:string"),
             keys: Keys::NONE,
             tips: Tips::None,
             properties: &[Property::ChangesAllKeys],
@@ -73,6 +73,7 @@ pub(super) static FOLLOW: Spec = Spec {
         &Spec {
             name: "demote",
             arity: -2,
+            syntax: Syntax("[PLANNED]"),
             keys: Keys::NONE,
             tips: Tips::None,
             summary: "Makes the cluster refuse writes.",
@@ -81,6 +82,7 @@ pub(super) static FOLLOW: Spec = Spec {
         },
         &Spec {
             name: "finish",
+            syntax: Syntax("from to [step ...]"),
             keys: Keys::NONE,
             tips: Tips::None,
             properties: &[Property::ChangesAllKeys],
@@ -91,6 +93,7 @@ pub(super) static FOLLOW: Spec = Spec {
         &Spec {
             name: "forget",
             arity: 3,
+            syntax: Syntax("identity"),
             keys: Keys::NONE,
             tips: Tips::None,
             summary: "Stops keeping changes for the second site with this identity.",
@@ -100,6 +103,7 @@ pub(super) static FOLLOW: Spec = Spec {
         &Spec {
             name: "hello",
             arity: 2,
+            syntax: Syntax::NONE,
             flags: ROW.flags,
             keys: Keys::NONE,
             tips: Tips::None,
@@ -110,6 +114,7 @@ pub(super) static FOLLOW: Spec = Spec {
         &Spec { run: Some(Handler::Session(|context, _| help(context, "follow"))), ..HELP },
         &Spec {
             name: "load",
+            syntax: Syntax("from to [step ...]"),
             keys: Keys::NONE,
             tips: Tips::None,
             properties: &[Property::ChangesAllKeys],
@@ -120,6 +125,7 @@ pub(super) static FOLLOW: Spec = Spec {
         &Spec {
             name: "promote",
             arity: -2,
+            syntax: Syntax("[FORCE]"),
             keys: Keys::NONE,
             tips: Tips::None,
             summary: "Lets the cluster take writes. Returns the source's moment that it holds.",
@@ -129,6 +135,7 @@ pub(super) static FOLLOW: Spec = Spec {
         &Spec {
             name: "status",
             arity: 2,
+            syntax: Syntax::NONE,
             flags: ROW.flags,
             keys: Keys::NONE,
             tips: Tips::None,
@@ -139,6 +146,7 @@ pub(super) static FOLLOW: Spec = Spec {
         &Spec {
             name: "take",
             arity: -3,
+            syntax: Syntax("frame [frame ...]"),
             keys: Keys::NONE,
             tips: Tips::None,
             properties: &[Property::ChangesAllKeys],

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
-use tercet_commands::{Args, CommandError, Flag, Keys, Reply, ResponsePolicy, Tips, quoted};
+use tercet_commands::{Args, CommandError, Flag, Keys, Reply, ResponsePolicy, Syntax, Tips, quoted};
 use tercet_runner::Pending;
 
 use super::{HELP, ROW};
@@ -18,6 +18,7 @@ const FLAGS: &[Flag] = &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale
 pub(super) static LATENCY: Spec = Spec {
     name: "latency",
     arity: -2,
+    syntax: Syntax::NONE,
     flags: &[],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -28,6 +29,7 @@ pub(super) static LATENCY: Spec = Spec {
         &Spec {
             name: "doctor",
             arity: 2,
+            syntax: Syntax::NONE,
             flags: FLAGS,
             keys: Keys::NONE,
             tips: Tips::AllNodes(ResponsePolicy::Special),
@@ -39,6 +41,7 @@ pub(super) static LATENCY: Spec = Spec {
         &Spec {
             name: "graph",
             arity: 3,
+            syntax: Syntax("event"),
             flags: FLAGS,
             keys: Keys::NONE,
             tips: Tips::AllNodes(ResponsePolicy::Special),
@@ -51,6 +54,7 @@ pub(super) static LATENCY: Spec = Spec {
         &Spec {
             name: "histogram",
             arity: -2,
+            syntax: Syntax("[command ...]"),
             flags: FLAGS,
             keys: Keys::NONE,
             tips: Tips::AllNodes(ResponsePolicy::Special),
@@ -63,6 +67,7 @@ pub(super) static LATENCY: Spec = Spec {
         &Spec {
             name: "history",
             arity: 3,
+            syntax: Syntax("event"),
             flags: FLAGS,
             keys: Keys::NONE,
             tips: Tips::AllNodes(ResponsePolicy::Special),
@@ -74,6 +79,7 @@ pub(super) static LATENCY: Spec = Spec {
         &Spec {
             name: "latest",
             arity: 2,
+            syntax: Syntax::NONE,
             flags: FLAGS,
             keys: Keys::NONE,
             tips: Tips::AllNodes(ResponsePolicy::Special),
@@ -85,6 +91,7 @@ pub(super) static LATENCY: Spec = Spec {
         &Spec {
             name: "reset",
             arity: -2,
+            syntax: Syntax("[event ...]"),
             flags: FLAGS,
             keys: Keys::NONE,
             tips: Tips::AllNodes(ResponsePolicy::Sum),

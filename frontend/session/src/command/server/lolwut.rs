@@ -1,6 +1,6 @@
 //! LOLWUT.
 
-use tercet_commands::{Args, CommandError, Flag, Keys, Reply, Tips};
+use tercet_commands::{Args, CommandError, Flag, Keys, Reply, Syntax, Tips};
 use tercet_runner::Pending;
 
 use super::ROW;
@@ -10,6 +10,7 @@ use crate::gateway::REDIS_VERSION;
 pub(super) static LOLWUT: Spec = Spec {
     name: "lolwut",
     arity: -1,
+    syntax: Syntax("[VERSION version:integer]"),
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys::NONE,
     tips: Tips::None,

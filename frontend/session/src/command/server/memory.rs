@@ -1,7 +1,8 @@
 //! MEMORY. The frontend stores no keys, so all but USAGE describe its caches and buffers.
 
 use tercet_commands::{
-    Args, Call, CommandError, Flag, KeyFlags, KeySpec, Keys, Lookup, Part, Reply, ResponsePolicy, Tips,
+    Args, Call, CommandError, Flag, KeyFlags, KeySpec, Keys, Lookup, Part, Reply, ResponsePolicy, Syntax,
+    Tips,
 };
 use tercet_common::Row;
 use tercet_coordinator::Accuracy;
@@ -15,12 +16,20 @@ use crate::command::{Handler, SessionContext, Spec};
 /// The memory of one client, in bytes, above which MEMORY DOCTOR reports it.
 const LARGE_CLIENT_BYTES: usize = 4 * 1024 * 1024;
 
-static SUBCOMMAND: Spec =
-    Spec { arity: 2, flags: &[], keys: Keys::NONE, tips: Tips::None, since: "4.0.0", ..ROW };
+static SUBCOMMAND: Spec = Spec {
+    arity: 2,
+    syntax: Syntax::NONE,
+    flags: &[],
+    keys: Keys::NONE,
+    tips: Tips::None,
+    since: "4.0.0",
+    ..ROW
+};
 
 pub(super) static MEMORY: Spec = Spec {
     name: "memory",
     arity: -2,
+    syntax: Syntax::NONE,
     keys: Keys::NONE,
     tips: Tips::None,
     summary: "A container for memory diagnostics commands.",
@@ -28,6 +37,7 @@ pub(super) static MEMORY: Spec = Spec {
     subcommands: &[
         &Spec {
             name: "doctor",
+            syntax: Syntax::NONE,
             keys: Keys::NONE,
             tips: Tips::AllShards(ResponsePolicy::Special),
             summary: "Reports clients with large buffers.",
@@ -38,6 +48,7 @@ pub(super) static MEMORY: Spec = Spec {
         // These two answer like a Redis that is built without jemalloc.
         &Spec {
             name: "malloc-stats",
+            syntax: Syntax::NONE,
             keys: Keys::NONE,
             tips: Tips::AllShards(ResponsePolicy::Special),
             summary: "Says that the allocator has no statistics.",
@@ -46,6 +57,7 @@ pub(super) static MEMORY: Spec = Spec {
         },
         &Spec {
             name: "purge",
+            syntax: Syntax::NONE,
             keys: Keys::NONE,
             tips: Tips::AllShards(ResponsePolicy::AllSucceeded),
             summary: "Does nothing: the allocator releases memory by itself.",
@@ -54,6 +66,7 @@ pub(super) static MEMORY: Spec = Spec {
         },
         &Spec {
             name: "stats",
+            syntax: Syntax::NONE,
             keys: Keys::NONE,
             tips: Tips::AllShards(ResponsePolicy::Special),
             summary: "Returns details about memory usage.",
@@ -64,6 +77,7 @@ pub(super) static MEMORY: Spec = Spec {
         &Spec {
             name: "usage",
             arity: -3,
+            syntax: Syntax("key [SAMPLES count]"),
             flags: &[Flag::ReadOnly],
             keys: Keys(&[KeySpec::at(2, KeyFlags::INSPECT)]),
             tips: Tips::None,

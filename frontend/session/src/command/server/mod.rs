@@ -22,7 +22,7 @@ mod sync;
 mod time;
 mod wait;
 
-use tercet_commands::{Flag, Keys, Tips};
+use tercet_commands::{Flag, Keys, Syntax, Tips};
 
 pub use self::config::{changed_parameters, restore_parameter};
 pub use self::sentinel::events::{announce_switch, update_frontends};
@@ -67,6 +67,7 @@ pub static COMMANDS: &[&Spec] = &[
 static ROW: Spec = Spec {
     name: "",
     arity: 1,
+    syntax: Syntax::NONE,
     flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -82,10 +83,11 @@ static ROW: Spec = Spec {
 };
 
 /// The defaults for the rows of all HELP subcommands. Unlike other rows it is a constant, so that they also
-/// inherit that they have no keys and no tips.
+/// inherit that they have no arguments, no keys and no tips.
 const HELP: Spec = Spec {
     name: "help",
     arity: 2,
+    syntax: Syntax::NONE,
     flags: &[Flag::Loading, Flag::Stale],
     keys: Keys::NONE,
     tips: Tips::None,

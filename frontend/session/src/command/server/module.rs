@@ -1,7 +1,7 @@
 //! MODULE LIST. Tercet loads no modules. It names those of Redis whose commands it has, because clients look
 //! for them there.
 
-use tercet_commands::{Args, CommandError, Flag, Keys, Reply, Tips, bloom, json};
+use tercet_commands::{Args, CommandError, Flag, Keys, Reply, Syntax, Tips, bloom, json};
 use tercet_runner::Pending;
 
 use super::{HELP, ROW};
@@ -24,6 +24,7 @@ pub(super) const MODULES: [Module; 3] = [
 pub(super) static MODULE: Spec = Spec {
     name: "module",
     arity: -2,
+    syntax: Syntax::NONE,
     flags: &[],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -35,6 +36,7 @@ pub(super) static MODULE: Spec = Spec {
         &Spec {
             name: "list",
             arity: 2,
+            syntax: Syntax::NONE,
             flags: &[Flag::Admin, Flag::NoScript],
             keys: Keys::NONE,
             tips: Tips::None,

@@ -1,6 +1,6 @@
 //! MONITOR.
 
-use tercet_commands::{Args, CommandError, Keys, Reply, Tips};
+use tercet_commands::{Args, CommandError, Keys, Reply, Syntax, Tips};
 use tercet_runner::Pending;
 
 use super::ROW;
@@ -8,6 +8,7 @@ use crate::command::{Handler, SessionContext, Spec};
 
 pub(super) static MONITOR: Spec = Spec {
     name: "monitor",
+    syntax: Syntax::NONE,
     keys: Keys::NONE,
     tips: Tips::None,
     summary: "Streams the commands that clients send.",

@@ -1,6 +1,6 @@
 //! `ROLE`, `REPLICAOF NO ONE`
 
-use tercet_commands::{Args, Category, CommandError, Flag, Keys, Property, Reply, Tips};
+use tercet_commands::{Args, Category, CommandError, Flag, Keys, Property, Reply, Syntax, Tips};
 use tercet_runner::Pending;
 
 use super::ROW;
@@ -10,6 +10,7 @@ use crate::roles::{Link, Roles, Upstream, split};
 
 pub(super) static ROLE: Spec = Spec {
     name: "role",
+    syntax: Syntax::NONE,
     flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -25,6 +26,7 @@ pub(super) static ROLE: Spec = Spec {
 pub(super) static REPLICAOF: Spec = Spec {
     name: "replicaof",
     arity: 3,
+    syntax: Syntax("NO ONE"),
     flags: &[Flag::Admin, Flag::NoScript, Flag::Stale, Flag::NoAsyncLoading],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -37,6 +39,7 @@ pub(super) static REPLICAOF: Spec = Spec {
 
 pub(super) static SLAVEOF: Spec = Spec {
     name: "slaveof",
+    syntax: Syntax("NO ONE"),
     keys: Keys::NONE,
     tips: Tips::None,
     since: "1.0.0",

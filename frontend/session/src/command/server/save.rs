@@ -1,6 +1,6 @@
-//! `SAVE`, `BGSAVE [SCHEDULE]`, `BGREWRITEAOF`, `LASTSAVE`
+//! The commands SAVE, BGSAVE, BGREWRITEAOF and LASTSAVE.
 
-use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, Tips};
+use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, Syntax, Tips};
 use tercet_runner::{Pending, atomic};
 use tokio::sync::oneshot;
 
@@ -10,6 +10,7 @@ use crate::saving::{Save, SaveError};
 
 pub(super) static SAVE: Spec = Spec {
     name: "save",
+    syntax: Syntax::NONE,
     flags: &[Flag::Admin, Flag::NoScript, Flag::NoAsyncLoading, Flag::NoMulti],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -24,6 +25,7 @@ pub(super) static SAVE: Spec = Spec {
 pub(super) static BGSAVE: Spec = Spec {
     name: "bgsave",
     arity: -1,
+    syntax: Syntax("[SCHEDULE]"),
     flags: &[Flag::Admin, Flag::NoScript, Flag::NoAsyncLoading],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -37,6 +39,7 @@ pub(super) static BGSAVE: Spec = Spec {
 pub(super) static BGREWRITEAOF: Spec = Spec {
     name: "bgrewriteaof",
     arity: 1,
+    syntax: Syntax::NONE,
     keys: Keys::NONE,
     tips: Tips::None,
     summary: "Does nothing: the logs are compacted all the time.",
@@ -47,6 +50,7 @@ pub(super) static BGREWRITEAOF: Spec = Spec {
 
 pub(super) static LASTSAVE: Spec = Spec {
     name: "lastsave",
+    syntax: Syntax::NONE,
     flags: &[Flag::Loading, Flag::Stale, Flag::Fast],
     keys: Keys::NONE,
     tips: Tips::None,

@@ -1,6 +1,6 @@
 //! `SHUTDOWN`, which exists so that its refusal is clear.
 
-use tercet_commands::{Args, CommandError, Flag, Keys, Tips};
+use tercet_commands::{Args, CommandError, Flag, Keys, Syntax, Tips};
 use tercet_runner::Pending;
 
 use super::ROW;
@@ -9,6 +9,7 @@ use crate::command::{Handler, SessionContext, Spec};
 pub(super) static SHUTDOWN: Spec = Spec {
     name: "shutdown",
     arity: -1,
+    syntax: Syntax::NONE,
     flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale, Flag::AllowBusy, Flag::NoMulti],
     keys: Keys::NONE,
     tips: Tips::None,

@@ -1,7 +1,7 @@
 //! SLOWLOG.
 
 use tercet_commands::{
-    Args, CommandError, Flag, Keys, Reply, ResponsePolicy, Tips, parse_i64, wrong_subcommand_arity,
+    Args, CommandError, Flag, Keys, Reply, ResponsePolicy, Syntax, Tips, parse_i64, wrong_subcommand_arity,
 };
 use tercet_runner::Pending;
 
@@ -17,6 +17,7 @@ const GET_DEFAULT: usize = 10;
 pub(super) static SLOWLOG: Spec = Spec {
     name: "slowlog",
     arity: -2,
+    syntax: Syntax::NONE,
     flags: &[],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -27,6 +28,7 @@ pub(super) static SLOWLOG: Spec = Spec {
         &Spec {
             name: "get",
             arity: -2,
+            syntax: Syntax("[count]"),
             flags: FLAGS,
             keys: Keys::NONE,
             tips: Tips::AllNodes(ResponsePolicy::Concatenate),
@@ -43,6 +45,7 @@ pub(super) static SLOWLOG: Spec = Spec {
         &Spec {
             name: "len",
             arity: 2,
+            syntax: Syntax::NONE,
             flags: FLAGS,
             keys: Keys::NONE,
             tips: Tips::AllNodes(ResponsePolicy::Sum),
@@ -54,6 +57,7 @@ pub(super) static SLOWLOG: Spec = Spec {
         &Spec {
             name: "reset",
             arity: 2,
+            syntax: Syntax::NONE,
             flags: FLAGS,
             keys: Keys::NONE,
             tips: Tips::AllNodes(ResponsePolicy::AllSucceeded),

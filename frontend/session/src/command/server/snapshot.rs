@@ -1,6 +1,4 @@
-//! `SNAPSHOT BEGIN [SLOTS]`, `SNAPSHOT READ id page [PARTS]`, `SNAPSHOT PART id page index cursor`,
-//! `SNAPSHOT END id`, `SNAPSHOT SETTYPES record…`, `SNAPSHOT INDEXES`, `SNAPSHOT SETINDEXES dump`: what
-//! `tercet backup` and `tercet export` are built on.
+//! SNAPSHOT, on which `tercet backup` and `tercet export` are built.
 //!
 //! With `SLOTS`, the reply also lists the ranges of slots that the snapshot covers. A cluster of several shards
 //! requires it, so that no client takes one frontend's keys for all.
@@ -11,7 +9,7 @@
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Tips, rdb};
+use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Syntax, Tips, rdb};
 use tercet_coordinator::snapshot::{PART_BYTES, Page, SnapshotError, media_types};
 use tercet_coordinator::{Coordinator, OpError, with_pages};
 use tercet_runner::{Failure, Pending, atomic, check_key_count, rows};
@@ -20,11 +18,12 @@ use super::{HELP, ROW};
 use crate::command::help::help;
 use crate::command::{Handler, SessionContext, Spec};
 
-static OWN: Spec = Spec { keys: Keys::NONE, tips: Tips::None, since: "7.2.0", ..ROW };
+static OWN: Spec = Spec { syntax: Syntax::NONE, keys: Keys::NONE, tips: Tips::None, since: "7.2.0", ..ROW };
 
 pub(super) static SNAPSHOT: Spec = Spec {
     name: "snapshot",
     arity: -2,
+    syntax: Syntax::NONE,
     flags: &[],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -35,6 +34,7 @@ pub(super) static SNAPSHOT: Spec = Spec {
         &Spec {
             name: "begin",
             arity: -2,
+            syntax: Syntax("[SLOTS]"),
             keys: Keys::NONE,
             tips: Tips::None,
             properties: &[Property::ReadsAllKeys],
@@ -45,6 +45,7 @@ pub(super) static SNAPSHOT: Spec = Spec {
         &Spec {
             name: "end",
             arity: 3,
+            syntax: Syntax("id"),
             keys: Keys::NONE,
             tips: Tips::None,
             summary: "Closes a snapshot.",
@@ -55,6 +56,7 @@ pub(super) static SNAPSHOT: Spec = Spec {
         &Spec {
             name: "indexes",
             arity: 2,
+            syntax: Syntax::NONE,
             keys: Keys::NONE,
             tips: Tips::None,
             summary: "Returns the definitions of the search indexes.",
@@ -64,6 +66,7 @@ pub(super) static SNAPSHOT: Spec = Spec {
         &Spec {
             name: "part",
             arity: 6,
+            syntax: Syntax("id page index cursor"),
             keys: Keys::NONE,
             tips: Tips::None,
             summary: "Returns the type of a page's value, a part of it, and the next cursor.",
@@ -74,6 +77,7 @@ pub(super) static SNAPSHOT: Spec = Spec {
         &Spec {
             name: "read",
             arity: -4,
+            syntax: Syntax("id page [PARTS]"),
             keys: Keys::NONE,
             tips: Tips::None,
             properties: &[Property::ReadsAllKeys],
@@ -85,6 +89,7 @@ pub(super) static SNAPSHOT: Spec = Spec {
         &Spec {
             name: "setindexes",
             arity: 3,
+            syntax: Syntax("serialized-value"),
             flags: &[Flag::Write, Flag::Admin, Flag::NoScript],
             keys: Keys::NONE,
             tips: Tips::None,
@@ -95,6 +100,7 @@ pub(super) static SNAPSHOT: Spec = Spec {
         &Spec {
             name: "settypes",
             arity: -3,
+            syntax: Syntax("record [record ...]"),
             flags: &[Flag::Write, Flag::Admin, Flag::NoScript],
             keys: Keys::NONE,
             tips: Tips::None,
@@ -106,6 +112,7 @@ pub(super) static SNAPSHOT: Spec = Spec {
         &Spec {
             name: "unordered",
             arity: 2,
+            syntax: Syntax::NONE,
             flags: &[Flag::NoScript, Flag::NoMulti, Flag::Loading, Flag::Stale],
             keys: Keys::NONE,
             tips: Tips::None,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::BytesMut;
-use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Tips, quoted};
+use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Syntax, Tips, quoted};
 use tercet_followers::{
     Dialect, FollowerFeatures, MarkedFile, Peer, Position, Request, SiteRequest, SnapshotEncoder,
 };
@@ -26,6 +26,11 @@ const NO_REPLICAS: &str = "ERR Tercet cannot feed a replica this way; it needs P
 pub(super) static REPLCONF: Spec = Spec {
     name: "replconf",
     arity: -1,
+    syntax: Syntax(
+        "[LISTENING-PORT port | IP-ADDRESS address | CAPA capability | VERSION version | RDB-ONLY bit \
+         | RDB-FILTER-ONLY FUNCTIONS | RDB-NO-COMPRESS bit | RDB-NO-CHECKSUM bit \
+         | TERCET-SITE greeting ...]",
+    ),
     flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale, Flag::AllowBusy],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -38,6 +43,7 @@ pub(super) static REPLCONF: Spec = Spec {
 
 pub(super) static SYNC: Spec = Spec {
     name: "sync",
+    syntax: Syntax::NONE,
     flags: &[Flag::Admin, Flag::NoScript, Flag::NoAsyncLoading, Flag::NoMulti],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -53,6 +59,7 @@ pub(super) static SYNC: Spec = Spec {
 pub(super) static PSYNC: Spec = Spec {
     name: "psync",
     arity: -3,
+    syntax: Syntax("replication-id offset"),
     keys: Keys::NONE,
     tips: Tips::None,
     summary: "Sends a snapshot if one is needed, and then every write.",

@@ -1,6 +1,6 @@
 //! TIME.
 
-use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Tips};
+use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Syntax, Tips};
 use tercet_common::time::unix_micros;
 use tercet_runner::Pending;
 
@@ -9,6 +9,7 @@ use crate::command::{Handler, SessionContext, Spec};
 
 pub(super) static TIME: Spec = Spec {
     name: "time",
+    syntax: Syntax::NONE,
     flags: &[Flag::Loading, Flag::Stale, Flag::Fast],
     keys: Keys::NONE,
     tips: Tips::None,

@@ -1,5 +1,4 @@
-//! `WAIT numreplicas timeout` and `WAITAOF numlocal numreplicas timeout`, which report the copies on the workers as
-//! Redis reports its replicas.
+//! WAIT and WAITAOF, which report the copies on the workers as Redis reports its replicas.
 //!
 //! A write is acknowledged when a quorum has committed it, so that many copies are there already.
 //! The last one follows soon, or once its worker is back.
@@ -7,7 +6,7 @@
 use std::time::Duration;
 
 use tercet_commands::{
-    Args, Category, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Tips, parse_i64,
+    Args, Category, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Syntax, Tips, parse_i64,
 };
 use tercet_runner::{Failure, Pending};
 
@@ -17,6 +16,7 @@ use crate::command::{Handler, SessionContext, Spec};
 pub(super) static WAIT: Spec = Spec {
     name: "wait",
     arity: 3,
+    syntax: Syntax("numreplicas milliseconds"),
     flags: &[Flag::NoScript],
     keys: Keys::NONE,
     tips: Tips::AllShards(ResponsePolicy::Min),
@@ -35,6 +35,7 @@ pub(super) static WAIT: Spec = Spec {
 pub(super) static WAITAOF: Spec = Spec {
     name: "waitaof",
     arity: 4,
+    syntax: Syntax("numlocal numreplicas milliseconds"),
     keys: Keys::NONE,
     tips: Tips::AllShards(ResponsePolicy::Min),
     summary: "Blocks until all of the preceding write commands sent by the connection are written to the \

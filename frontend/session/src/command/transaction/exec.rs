@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tercet_commands::{Args, CommandError, Flag, Reply, Tips, wrong_arity};
+use tercet_commands::{Args, CommandError, Flag, Reply, Syntax, Tips, wrong_arity};
 use tercet_common::UnixMillis;
 use tercet_coordinator::Coordinator;
 use tercet_runner::Pending;
@@ -24,6 +24,7 @@ use crate::stats::CommandResult;
 
 pub(super) static EXEC: Spec = Spec {
     name: "exec",
+    syntax: Syntax::NONE,
     flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::SkipSlowlog],
     keys: tercet_commands::Keys::NONE,
     tips: Tips::None,

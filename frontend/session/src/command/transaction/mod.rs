@@ -3,7 +3,7 @@
 mod exec;
 mod watch;
 
-use tercet_commands::{Args, Category, CommandError, Flag, Keys, Property, Reply, Tips};
+use tercet_commands::{Args, Category, CommandError, Flag, Keys, Property, Reply, Syntax, Tips};
 use tercet_runner::Pending;
 
 use super::{Handler, SessionContext, Spec};
@@ -14,6 +14,7 @@ pub static COMMANDS: &[&Spec] = &[&DISCARD, &exec::EXEC, &MULTI, &watch::UNWATCH
 static MULTI: Spec = Spec {
     name: "multi",
     arity: 1,
+    syntax: Syntax::NONE,
     flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast, Flag::AllowBusy],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -30,6 +31,7 @@ static MULTI: Spec = Spec {
 
 static DISCARD: Spec = Spec {
     name: "discard",
+    syntax: Syntax::NONE,
     keys: Keys::NONE,
     tips: Tips::None,
     summary: "Discards a transaction.",

@@ -1,6 +1,6 @@
-//! `WATCH key [key …]`, `UNWATCH`
+//! The commands WATCH and UNWATCH.
 
-use tercet_commands::{Args, CommandError, KeyFlags, KeySpec, Keys, Reply, Tips};
+use tercet_commands::{Args, CommandError, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 use tercet_runner::{Pending, atomic, check_key_count};
 
 use super::MULTI;
@@ -9,6 +9,7 @@ use crate::command::{Handler, SessionContext, Spec};
 pub(super) static WATCH: Spec = Spec {
     name: "watch",
     arity: -2,
+    syntax: Syntax("key [key ...]"),
     keys: Keys(&[KeySpec::range(1, -1, KeyFlags::INSPECT)]),
     tips: Tips::None,
     summary: "Monitors changes to keys to determine the execution of a transaction.",
@@ -20,6 +21,7 @@ pub(super) static WATCH: Spec = Spec {
 
 pub(super) static UNWATCH: Spec = Spec {
     name: "unwatch",
+    syntax: Syntax::NONE,
     keys: Keys::NONE,
     tips: Tips::None,
     properties: &[],

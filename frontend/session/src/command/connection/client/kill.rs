@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tercet_commands::{Args, CommandError, Keys, Property, Reply, Tips, parse_i64, quoted};
+use tercet_commands::{Args, CommandError, Keys, Property, Reply, Syntax, Tips, parse_i64, quoted};
 use tercet_runner::Pending;
 
 use super::super::ROW;
@@ -15,6 +15,10 @@ use crate::command::{Handler, SessionContext, Spec};
 pub(super) static KILL: Spec = Spec {
     name: "kill",
     arity: -3,
+    syntax: Syntax(
+        "<<ID client-id | TYPE <NORMAL | MASTER | REPLICA | SLAVE | PUBSUB> | USER username | ADDR address \
+         | LADDR address | SKIPME <YES | NO> | MAXAGE seconds ...> | address>",
+    ),
     flags: ADMIN,
     keys: Keys::NONE,
     tips: Tips::None,

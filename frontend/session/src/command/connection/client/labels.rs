@@ -1,6 +1,6 @@
 //! CLIENT SETNAME, GETNAME, SETINFO: what a client says of itself.
 
-use tercet_commands::{Args, CommandError, Keys, Reply, ResponsePolicy, Tips, quoted};
+use tercet_commands::{Args, CommandError, Keys, Reply, ResponsePolicy, Syntax, Tips, quoted};
 use tercet_runner::Pending;
 
 use super::super::ROW;
@@ -12,6 +12,7 @@ const LABEL_BYTES_MAX: usize = 1_024;
 pub(super) static SETNAME: Spec = Spec {
     name: "setname",
     arity: 3,
+    syntax: Syntax("name"),
     keys: Keys::NONE,
     tips: Tips::AllNodes(ResponsePolicy::AllSucceeded),
     summary: "Sets the connection name.",
@@ -23,6 +24,7 @@ pub(super) static SETNAME: Spec = Spec {
 pub(super) static GETNAME: Spec = Spec {
     name: "getname",
     arity: 2,
+    syntax: Syntax::NONE,
     keys: Keys::NONE,
     tips: Tips::None,
     summary: "Returns the name of the connection.",
@@ -34,6 +36,7 @@ pub(super) static GETNAME: Spec = Spec {
 pub(super) static SETINFO: Spec = Spec {
     name: "setinfo",
     arity: 4,
+    syntax: Syntax("<LIB-NAME name | LIB-VER version>"),
     keys: Keys::NONE,
     tips: Tips::AllNodes(ResponsePolicy::AllSucceeded),
     summary: "Sets information specific to the client or connection.",

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
-use tercet_commands::{Args, CommandError, Keys, Reply, Tips, parse_i64, quoted};
+use tercet_commands::{Args, CommandError, Keys, Reply, Syntax, Tips, parse_i64, quoted};
 use tercet_hub::channels::Kind;
 use tercet_hub::tracking::{Mode, Tracker};
 use tercet_runner::Pending;
@@ -17,6 +17,7 @@ use crate::gateway::Gateway;
 pub(super) static ID: Spec = Spec {
     name: "id",
     arity: 2,
+    syntax: Syntax::NONE,
     keys: Keys::NONE,
     tips: Tips::None,
     summary: "Returns the unique client ID of the connection.",
@@ -28,6 +29,7 @@ pub(super) static ID: Spec = Spec {
 pub(super) static INFO: Spec = Spec {
     name: "info",
     arity: 2,
+    syntax: Syntax::NONE,
     keys: Keys::NONE,
     tips: Tips::None,
     summary: "Returns information about the connection.",
@@ -39,6 +41,7 @@ pub(super) static INFO: Spec = Spec {
 pub(super) static LIST: Spec = Spec {
     name: "list",
     arity: -2,
+    syntax: Syntax("[TYPE <NORMAL | MASTER | REPLICA | SLAVE | PUBSUB> | ID client-id [client-id ...]]"),
     flags: ADMIN,
     keys: Keys::NONE,
     tips: Tips::None,

@@ -8,7 +8,7 @@ mod pause;
 mod tracking;
 mod unblock;
 
-use tercet_commands::{Args, CommandError, Flag, Keys, Property, Tips};
+use tercet_commands::{Args, CommandError, Flag, Keys, Property, Syntax, Tips};
 use tercet_runner::Pending;
 
 use super::ROW;
@@ -18,6 +18,7 @@ use crate::command::{Handler, SessionContext, Spec};
 pub(super) static CLIENT: Spec = Spec {
     name: "client",
     arity: -2,
+    syntax: Syntax::NONE,
     flags: &[],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -33,6 +34,7 @@ pub(super) static CLIENT: Spec = Spec {
         &Spec {
             name: "help",
             arity: 2,
+            syntax: Syntax::NONE,
             flags: &[Flag::Loading, Flag::Stale],
             keys: Keys::NONE,
             tips: Tips::None,

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use tercet_commands::{Args, CommandError, Keys, Reply, Tips};
+use tercet_commands::{Args, CommandError, Keys, Reply, Syntax, Tips};
 use tercet_runner::Pending;
 
 use super::super::ROW;
@@ -13,6 +13,7 @@ use crate::command::{Handler, SessionContext, Spec};
 pub(super) static REPLY: Spec = Spec {
     name: "reply",
     arity: 3,
+    syntax: Syntax("<ON | OFF | SKIP>"),
     keys: Keys::NONE,
     tips: Tips::None,
     summary: "Instructs the server whether to reply to commands.",
@@ -24,6 +25,7 @@ pub(super) static REPLY: Spec = Spec {
 pub(super) static NO_EVICT: Spec = Spec {
     name: "no-evict",
     arity: 3,
+    syntax: Syntax("<ON | OFF>"),
     flags: ADMIN,
     keys: Keys::NONE,
     tips: Tips::None,
@@ -37,6 +39,7 @@ pub(super) static NO_EVICT: Spec = Spec {
 pub(super) static NO_TOUCH: Spec = Spec {
     name: "no-touch",
     arity: 3,
+    syntax: Syntax("<ON | OFF>"),
     keys: Keys::NONE,
     tips: Tips::None,
     summary: "Controls whether commands sent by the client affect the LRU/LFU of accessed keys.",

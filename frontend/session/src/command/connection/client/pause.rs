@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use tercet_commands::{Args, CommandError, Keys, Reply, Tips, parse_i64, wrong_subcommand_arity};
+use tercet_commands::{Args, CommandError, Keys, Reply, Syntax, Tips, parse_i64, wrong_subcommand_arity};
 use tercet_runner::Pending;
 
 use super::super::ROW;
@@ -13,6 +13,7 @@ use crate::pause::{PAUSE_MAX, Scope};
 pub(super) static PAUSE: Spec = Spec {
     name: "pause",
     arity: -3,
+    syntax: Syntax("milliseconds [WRITE | ALL]"),
     flags: ADMIN,
     keys: Keys::NONE,
     tips: Tips::None,
@@ -26,6 +27,7 @@ pub(super) static PAUSE: Spec = Spec {
 pub(super) static UNPAUSE: Spec = Spec {
     name: "unpause",
     arity: 2,
+    syntax: Syntax::NONE,
     flags: ADMIN,
     keys: Keys::NONE,
     tips: Tips::None,

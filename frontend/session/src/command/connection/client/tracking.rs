@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tercet_commands::{Args, CommandError, Keys, Reply, Tips, quoted};
+use tercet_commands::{Args, CommandError, Keys, Reply, Syntax, Tips, quoted};
 use tercet_hub::inbox::Inbox;
 use tercet_hub::tracking::{Mode, Prefixes, Tracker};
 use tercet_runner::Pending;
@@ -19,6 +19,7 @@ const PREFIXES_BYTES_MAX: usize = 1024 * 1024;
 pub(super) static TRACKING: Spec = Spec {
     name: "tracking",
     arity: -3,
+    syntax: Syntax("<ON | OFF> [REDIRECT client-id] [BCAST | OPTIN | OPTOUT] [PREFIX prefix ...] [NOLOOP]"),
     keys: Keys::NONE,
     tips: Tips::None,
     summary: "Turns invalidation messages for a client-side cache on or off.",
@@ -31,6 +32,7 @@ pub(super) static TRACKING: Spec = Spec {
 pub(super) static CACHING: Spec = Spec {
     name: "caching",
     arity: 3,
+    syntax: Syntax("<YES | NO>"),
     keys: Keys::NONE,
     tips: Tips::None,
     summary: "Says whether the keys of the next command are tracked.",
@@ -42,6 +44,7 @@ pub(super) static CACHING: Spec = Spec {
 pub(super) static GETREDIR: Spec = Spec {
     name: "getredir",
     arity: 2,
+    syntax: Syntax::NONE,
     keys: Keys::NONE,
     tips: Tips::None,
     summary: "Returns the ID of the client that receives this connection's invalidations.",
@@ -53,6 +56,7 @@ pub(super) static GETREDIR: Spec = Spec {
 pub(super) static TRACKINGINFO: Spec = Spec {
     name: "trackinginfo",
     arity: 2,
+    syntax: Syntax::NONE,
     keys: Keys::NONE,
     tips: Tips::None,
     summary: "Returns the tracking options of the connection.",

@@ -1,6 +1,6 @@
-//! `CLIENT UNBLOCK client-id [TIMEOUT | ERROR]`
+//! The command CLIENT UNBLOCK.
 
-use tercet_commands::{Args, CommandError, Keys, Reply, Tips};
+use tercet_commands::{Args, CommandError, Keys, Reply, Syntax, Tips};
 use tercet_runner::Pending;
 
 use super::super::ROW;
@@ -11,6 +11,7 @@ use crate::command::{Handler, SessionContext, Spec};
 pub(super) static UNBLOCK: Spec = Spec {
     name: "unblock",
     arity: -3,
+    syntax: Syntax("client-id [TIMEOUT | ERROR]"),
     flags: ADMIN,
     keys: Keys::NONE,
     tips: Tips::None,

@@ -1,4 +1,4 @@
-//! `CLUSTER COUNTKEYSINSLOT slot`, `CLUSTER GETKEYSINSLOT slot count`. Another frontend's slot has no keys.
+//! CLUSTER COUNTKEYSINSLOT, CLUSTER GETKEYSINSLOT. Another frontend's slot has no keys.
 
 use bytes::Bytes;
 use tercet_commands::{Args, CommandError, Reply};

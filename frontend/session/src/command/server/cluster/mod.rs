@@ -19,11 +19,18 @@ const DISABLED: &str = "ERR This instance has cluster support disabled";
 
 const OF_LISTING: &str = "O(N) for N keys in the slot's partition";
 
-const fn row(name: &'static str, arity: i16, summary: &'static str, run: SessionHandler) -> Spec {
+const fn row(
+    name: &'static str,
+    arity: i16,
+    syntax: &'static str,
+    summary: &'static str,
+    run: SessionHandler,
+) -> Spec {
     let (flags, run) = (&[Flag::Stale], Some(Handler::Session(run)));
     Spec {
         name,
         arity,
+        syntax: Syntax(syntax),
         flags,
         keys: Keys::NONE,
         tips: Tips::None,
@@ -38,7 +45,7 @@ const fn row(name: &'static str, arity: i16, summary: &'static str, run: Session
 static REPLICAS: Spec = Spec {
     flags: &[Flag::Admin, Flag::Stale],
     since: "5.0.0",
-    ..row("replicas", 3, "Lists the standbys.", replicas)
+    ..row("replicas", 3, "node-id", "Lists the standbys.", replicas)
 };
 
 pub(super) static CLUSTER: Spec = Spec {
@@ -48,38 +55,49 @@ pub(super) static CLUSTER: Spec = Spec {
     subcommands: &[
         &Spec {
             complexity: OF_LISTING,
-            ..row("countkeysinslot", 3, "Counts the keys in a hash slot.", keys::count)
+            ..row("countkeysinslot", 3, "slot", "Counts the keys in a hash slot.", keys::count)
         },
-        &Spec { complexity: OF_LISTING, ..row("getkeysinslot", 4, "Lists keys of a hash slot.", keys::list) },
+        &Spec {
+            complexity: OF_LISTING,
+            ..row("getkeysinslot", 4, "slot count", "Lists keys of a hash slot.", keys::list)
+        },
         &Spec {
             group: "cluster",
             run: Some(Handler::Session(|context, _| help(context, "cluster"))),
             ..HELP
         },
-        &row("info", 2, "Returns the state of the cluster.", info),
-        &row("keyslot", 3, "Returns the hash slot of a key.", key_slot),
-        &row("myid", 2, "Returns the ID of this frontend.", my_id),
+        &row("info", 2, "", "Returns the state of the cluster.", info),
+        &row("keyslot", 3, "key:string", "Returns the hash slot of a key.", key_slot),
+        &row("myid", 2, "", "Returns the ID of this frontend.", my_id),
         &Spec {
             since: "7.2.0",
-            ..row("myshardid", 2, "Returns the ID of this frontend's shard.", my_shard_id)
+            ..row("myshardid", 2, "", "Returns the ID of this frontend's shard.", my_shard_id)
         },
-        &row("nodes", 2, "Lists the frontends.", nodes),
+        &row("nodes", 2, "", "Lists the frontends.", nodes),
         &REPLICAS,
-        &Spec { since: "7.0.0", ..row("shards", 2, "Describes the shards.", shards) },
-        &Spec { name: "slaves", keys: Keys::NONE, tips: Tips::None, since: "3.0.0", ..REPLICAS },
-        &row("slots", 2, "Returns the frontends of each range of hash slots.", slots),
+        &Spec { since: "7.0.0", ..row("shards", 2, "", "Describes the shards.", shards) },
+        &Spec {
+            name: "slaves",
+            syntax: Syntax("node-id"),
+            keys: Keys::NONE,
+            tips: Tips::None,
+            since: "3.0.0",
+            ..REPLICAS
+        },
+        &row("slots", 2, "", "Returns the frontends of each range of hash slots.", slots),
     ],
-    ..row("cluster", -2, "A container for Redis Cluster commands.", unsupported)
+    ..row("cluster", -2, "", "A container for Redis Cluster commands.", unsupported)
 };
 
 pub(super) static READONLY: Spec = Spec {
     flags: &[Flag::Loading, Flag::Stale, Flag::Fast],
     categories: &[Category::Connection],
-    ..row("readonly", 1, "Says whether a cluster client reads from standbys.", read_replicas::<true>)
+    ..row("readonly", 1, "", "Says whether a cluster client reads from standbys.", read_replicas::<true>)
 };
 
 pub(super) static READWRITE: Spec = Spec {
     name: "readwrite",
+    syntax: Syntax::NONE,
     keys: Keys::NONE,
     tips: Tips::None,
     run: Some(Handler::Session(read_replicas::<false>)),
@@ -89,7 +107,7 @@ pub(super) static READWRITE: Spec = Spec {
 pub(super) static ASKING: Spec = Spec {
     flags: &[Flag::Fast],
     categories: &[Category::Connection],
-    ..row("asking", 1, "Does nothing: a slot moves as a whole.", accept)
+    ..row("asking", 1, "", "Does nothing: a slot moves as a whole.", accept)
 };
 
 fn check_enabled(context: &SessionContext<'_>) -> Result<(), CommandError> {

@@ -1,7 +1,7 @@
 //! COMMAND GETKEYS, GETKEYSANDFLAGS: the keys of a whole command.
 
 use bytes::Bytes;
-use tercet_commands::{Access, Args, Category, CommandError, Flag, KeyFlags, Keys, Reply, Tips};
+use tercet_commands::{Access, Args, Category, CommandError, Flag, KeyFlags, Keys, Reply, Syntax, Tips};
 use tercet_runner::Pending;
 
 use super::key_specs::flag_set;
@@ -13,6 +13,7 @@ use crate::scripting::invocation::Form;
 pub(super) static GETKEYS: Spec = Spec {
     name: "getkeys",
     arity: -3,
+    syntax: Syntax("command [arg ...]"),
     flags: FLAGS,
     keys: Keys::NONE,
     tips: Tips::None,
@@ -27,6 +28,7 @@ pub(super) static GETKEYS: Spec = Spec {
 pub(super) static GETKEYSANDFLAGS: Spec = Spec {
     name: "getkeysandflags",
     arity: -3,
+    syntax: Syntax("command [arg ...]"),
     flags: FLAGS,
     keys: Keys::NONE,
     tips: Tips::None,

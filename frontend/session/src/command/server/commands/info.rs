@@ -1,6 +1,6 @@
 //! COMMAND, COMMAND INFO: ten fields per command.
 
-use tercet_commands::{Args, Category, CommandError, Flag, Keys, Positions, Reply, Tips};
+use tercet_commands::{Args, Category, CommandError, Flag, Keys, Positions, Reply, Syntax, Tips};
 use tercet_runner::Pending;
 
 use super::key_specs::{self, status_set};
@@ -12,6 +12,7 @@ use crate::gateway::Gateway;
 pub(super) static INFO: Spec = Spec {
     name: "info",
     arity: -2,
+    syntax: Syntax("[command ...]"),
     flags: FLAGS,
     keys: Keys::NONE,
     tips: Tips::None,

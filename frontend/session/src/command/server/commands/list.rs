@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use tercet_commands::glob::glob_match;
-use tercet_commands::{Args, Category, CommandError, Keys, Reply, Tips};
+use tercet_commands::{Args, Category, CommandError, Keys, Reply, Syntax, Tips};
 use tercet_runner::Pending;
 
 use super::{FLAGS, ROW};
@@ -13,6 +13,7 @@ use crate::command::{Handler, SessionContext, Spec};
 pub(super) static LIST: Spec = Spec {
     name: "list",
     arity: -2,
+    syntax: Syntax("[FILTERBY <MODULE module | ACLCAT category | PATTERN pattern>]"),
     flags: FLAGS,
     keys: Keys::NONE,
     tips: Tips::None,

@@ -6,7 +6,7 @@ mod info;
 mod key_specs;
 mod list;
 
-use tercet_commands::{Args, Category, CommandError, Flag, Keys, Property, Reply, Tips};
+use tercet_commands::{Args, Category, CommandError, Flag, Keys, Property, Reply, Syntax, Tips};
 use tercet_runner::Pending;
 
 pub(crate) use self::get_keys::keys_of;
@@ -19,6 +19,7 @@ const FLAGS: &[Flag] = &[Flag::Loading, Flag::Stale];
 pub(super) static COMMAND: Spec = Spec {
     name: "command",
     arity: -1,
+    syntax: Syntax::NONE,
     flags: FLAGS,
     keys: Keys::NONE,
     tips: Tips::None,
@@ -31,6 +32,7 @@ pub(super) static COMMAND: Spec = Spec {
         &Spec {
             name: "count",
             arity: 2,
+            syntax: Syntax::NONE,
             flags: FLAGS,
             keys: Keys::NONE,
             tips: Tips::None,

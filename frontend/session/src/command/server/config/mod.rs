@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tercet_commands::glob::glob_match;
-use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Tips, quoted};
+use tercet_commands::{
+    Args, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Syntax, Tips, quoted,
+};
 use tercet_runner::{Pending, atomic};
 use tokio::time::timeout;
 
@@ -25,6 +27,7 @@ const FLAGS: &[Flag] = &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale
 pub(super) static CONFIG: Spec = Spec {
     name: "config",
     arity: -2,
+    syntax: Syntax::NONE,
     flags: &[],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -35,6 +38,7 @@ pub(super) static CONFIG: Spec = Spec {
         &Spec {
             name: "get",
             arity: -3,
+            syntax: Syntax("parameter [parameter ...]"),
             flags: FLAGS,
             keys: Keys::NONE,
             tips: Tips::None,
@@ -49,6 +53,7 @@ pub(super) static CONFIG: Spec = Spec {
         &Spec {
             name: "resetstat",
             arity: 2,
+            syntax: Syntax::NONE,
             flags: FLAGS,
             keys: Keys::NONE,
             tips: Tips::AllNodes(ResponsePolicy::AllSucceeded),
@@ -60,6 +65,7 @@ pub(super) static CONFIG: Spec = Spec {
         &Spec {
             name: "rewrite",
             arity: 2,
+            syntax: Syntax::NONE,
             flags: FLAGS,
             keys: Keys::NONE,
             tips: Tips::AllNodes(ResponsePolicy::AllSucceeded),
@@ -72,6 +78,7 @@ pub(super) static CONFIG: Spec = Spec {
         &Spec {
             name: "set",
             arity: -4,
+            syntax: Syntax("parameter value [parameter value ...]"),
             flags: FLAGS,
             keys: Keys::NONE,
             tips: Tips::AllNodes(ResponsePolicy::AllSucceeded),

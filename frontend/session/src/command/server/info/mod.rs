@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use sections::{DISCOVERY_SECTIONS, Facts, SECTIONS, SENTINEL_SECTIONS, Section};
-use tercet_commands::{Args, Category, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Tips};
+use tercet_commands::{
+    Args, Category, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Syntax, Tips,
+};
 use tercet_coordinator::Accuracy;
 use tercet_runner::Pending;
 
@@ -20,6 +22,7 @@ use crate::roles::Roles;
 pub(super) static INFO: Spec = Spec {
     name: "info",
     arity: -1,
+    syntax: Syntax("[section ...]"),
     flags: &[Flag::Loading, Flag::Stale],
     keys: Keys::NONE,
     tips: Tips::AllShards(ResponsePolicy::Special),

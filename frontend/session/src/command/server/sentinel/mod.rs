@@ -5,7 +5,7 @@ pub(super) mod events;
 use std::time::Instant;
 
 use bytes::Bytes;
-use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Tips};
+use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Syntax, Tips};
 use tercet_coordinator::status::FrontendStatus;
 use tercet_runner::Pending;
 
@@ -36,11 +36,18 @@ type Run = fn(&mut SessionContext<'_>, Args) -> Result<Pending, CommandError>;
 
 /// Builds the row of a SENTINEL subcommand that only asks a question. It is not administrative, because
 /// applications ask with their own users.
-const fn question(name: &'static str, arity: i16, summary: &'static str, run: Run) -> Spec {
+const fn question(
+    name: &'static str,
+    arity: i16,
+    syntax: &'static str,
+    summary: &'static str,
+    run: Run,
+) -> Spec {
     let flags = &[Flag::NoScript, Flag::Loading, Flag::Stale];
     Spec {
         name,
         arity,
+        syntax: Syntax(syntax),
         flags,
         keys: Keys::NONE,
         tips: Tips::None,
@@ -55,6 +62,7 @@ const fn question(name: &'static str, arity: i16, summary: &'static str, run: Ru
 pub(super) static SENTINEL: Spec = Spec {
     name: "sentinel",
     arity: -2,
+    syntax: Syntax::NONE,
     flags: &[],
     keys: Keys::NONE,
     tips: Tips::None,
@@ -63,27 +71,45 @@ pub(super) static SENTINEL: Spec = Spec {
     since: "2.8.4",
     complexity: "Depends on subcommand.",
     subcommands: &[
-        &question("ckquorum", 3, "Checks that a standby is ready to take over.", check_quorum),
+        &question("ckquorum", 3, "master-name", "Checks that a standby is ready to take over.", check_quorum),
         &Spec {
             flags: ROW.flags,
             properties: &[Property::NotRepeatable],
-            ..question("failover", 3, "Hands over to a standby.", failover)
+            ..question("failover", 3, "master-name", "Hands over to a standby.", failover)
         },
         &Spec {
             notes: "Takes any name. See [Sentinel clients](frontends.md#sentinel-clients).",
-            ..question("get-master-addr-by-name", 3, "Returns the address of the active frontend.", address)
+            ..question(
+                "get-master-addr-by-name",
+                3,
+                "master-name",
+                "Returns the address of the active frontend.",
+                address,
+            )
         },
         &Spec {
             properties: &[Property::NeedsNoUserCheck],
             run: Some(Handler::Session(|context, _| help(context, "sentinel"))),
             ..HELP
         },
-        &question("master", 3, "Describes the active frontend.", master),
-        &question("masters", 2, "Lists the active frontend under each of `sentinel-names`.", masters),
-        &question("myid", 2, "Returns the ID of this frontend as a sentinel.", my_id),
-        &question("replicas", 3, "Lists the frontends that report themselves as replicas.", replicas),
-        &question("sentinels", 3, "Lists the other frontends.", sentinels),
-        &question("slaves", 3, "Lists the frontends that report themselves as replicas.", replicas),
+        &question("master", 3, "master-name", "Describes the active frontend.", master),
+        &question("masters", 2, "", "Lists the active frontend under each of `sentinel-names`.", masters),
+        &question("myid", 2, "", "Returns the ID of this frontend as a sentinel.", my_id),
+        &question(
+            "replicas",
+            3,
+            "master-name",
+            "Lists the frontends that report themselves as replicas.",
+            replicas,
+        ),
+        &question("sentinels", 3, "master-name", "Lists the other frontends.", sentinels),
+        &question(
+            "slaves",
+            3,
+            "master-name",
+            "Lists the frontends that report themselves as replicas.",
+            replicas,
+        ),
     ],
     ..ROW
 };
