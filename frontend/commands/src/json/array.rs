@@ -8,7 +8,7 @@ use super::inspect::Inspection;
 use super::path::Path;
 use super::render::{Format, Layout, NEEDS_RESP3};
 use super::{
-    GROW, NO_ARRAY, NO_PATH, READ, WRITE, error, next_integer, operand, value, wrong_kind,
+    GROW, NO_ARRAY, NO_PATH, READ, WRITE, error, next_integer, operand, refuse_surplus, value, wrong_kind,
 };
 use crate::{Args, Call, Command, CommandError, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View};
 
@@ -128,9 +128,7 @@ fn index_of(mut args: Args) -> Result<Call, CommandError> {
     let (key, path, word) = (args.next_key()?, Path::next(&mut args)?, args.next_bytes()?);
     let mut next_bound = || if args.is_empty() { Ok(0) } else { next_integer(&mut args) };
     let (start, stop) = (next_bound()?, next_bound()?);
-    if !args.is_empty() {
-        return Err(args.wrong_arity());
-    }
+    refuse_surplus(&args)?;
     let inspection = Inspection {
         no_key: [Err(NO_PATH), Err(NO_PATH)],
         other_kind: wrong_kind("array"),
@@ -170,7 +168,9 @@ fn pop(mut args: Args) -> Result<Call, CommandError> {
             return Err(NEEDS_RESP3);
         }
     }
-    let (path, index) = (Path::next_or_root(&mut args)?, next_integer(&mut args).unwrap_or(-1));
+    let path = Path::next_or_root(&mut args)?;
+    let index = if args.is_empty() { -1 } else { next_integer(&mut args)? };
+    refuse_surplus(&args)?;
     if path.is_legacy() && format != Format::Text {
         return Err(error("Legacy paths are supported only with FORMAT STRINGS"));
     }

@@ -2,11 +2,10 @@
 
 use tercet_common::value::json::{Kind, Text};
 
-use super::WRITE;
 use super::budget::Budget;
 use super::editor::edit;
 use super::path::{Path, outermost};
-use super::{WRITE};
+use super::{WRITE, refuse_surplus};
 use crate::{Args, Call, Command, CommandError, Event, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static DEL: Command = Command {
@@ -40,6 +39,7 @@ pub(super) static CLEAR: Command = Command {
 fn del(mut args: Args) -> Result<Call, CommandError> {
     const EVENT: &str = "json.del";
     let (key, path) = (args.next_key()?, Path::next_or_root(&mut args)?);
+    refuse_surplus(&args)?;
     Ok(Call::update(key, move |view| {
         if view.json(0)?.is_none() {
             return Ok(Reply::Integer(0));
@@ -67,9 +67,7 @@ fn del(mut args: Args) -> Result<Call, CommandError> {
 
 fn clear(mut args: Args) -> Result<Call, CommandError> {
     let (key, path) = (args.next_key()?, Path::next_or_root(&mut args)?);
-    if !args.is_empty() {
-        return Err(args.wrong_arity());
-    }
+    refuse_surplus(&args)?;
     Ok(Call::update(key, move |view| {
         edit(view, 0, &mut Budget::new(view.limits), "json.clear", |editor| {
             let mut cleared = 0;

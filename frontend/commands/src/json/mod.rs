@@ -111,6 +111,11 @@ fn next_integer(args: &mut Args) -> Result<i64, CommandError> {
     parse_i64(&args.next_bytes()?).ok_or(error("Couldn't parse as integer"))
 }
 
+/// Fails if arguments are left. A command that writes must not drop a further path or value, as Redis does.
+fn refuse_surplus(args: &Args) -> Result<(), CommandError> {
+    if args.is_empty() { Ok(()) } else { Err(args.wrong_arity()) }
+}
+
 /// Parses a value that is to be stored. Commands do this when they run, because only then can long
 /// work move to a thread.
 fn value(word: &Bytes) -> Result<Text, CommandError> {

@@ -7,7 +7,7 @@ use tercet_common::value::json::{Kind, Text};
 use super::editor::{edit_each, replies};
 use super::path::Path;
 use super::render::{array_of, scalar};
-use super::{GROW, WRITE, error, operand, wrong_kind};
+use super::{GROW, WRITE, error, operand, refuse_surplus, wrong_kind};
 use crate::{Args, Call, Command, CommandError, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static NUMINCRBY: Command = Command {
@@ -132,6 +132,7 @@ fn append(mut args: Args) -> Result<Call, CommandError> {
     let key = args.next_key()?;
     let path = if args.len() > 1 { Path::next(&mut args)? } else { Path::LEGACY_ROOT };
     let word = args.next_bytes()?;
+    refuse_surplus(&args)?;
     Ok(Call::update(key, move |view| {
         let given = LazyCell::new(|| operand(&word));
         let results = edit_each(

@@ -224,3 +224,18 @@ fn every_command_that_can_be_run_is_in_the_json_category() {
         assert!(command.categories.contains(&crate::Category::Json), "{}", command.name);
     }
 }
+
+#[test]
+fn a_write_drops_none_of_its_arguments() {
+    holding(r#"{"a":[1,2],"b":"s"}"#).script(
+        r#"
+        json.del k $.a $.b                  => -ERR wrong number of arguments for 'json.del' command
+        json.forget k $.a $.b               => -ERR wrong number of arguments for 'json.forget' command
+        json.clear k $.a $.b                => -ERR wrong number of arguments for 'json.clear' command
+        json.arrpop k $.a first             => -Couldn't parse as integer
+        json.arrpop k $.a 0 1               => -ERR wrong number of arguments for 'json.arrpop' command
+        json.strappend k $.b "\"t\"" "\"u\"" => -ERR wrong number of arguments for 'json.strappend' command
+        json.get k                          => "{\"a\":[1,2],\"b\":\"s\"}"
+        "#,
+    );
+}

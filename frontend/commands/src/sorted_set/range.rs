@@ -139,7 +139,8 @@ impl Query {
             }
         }
         let (by, is_reverse) = (said_by.unwrap_or(By::Rank), said_reverse.unwrap_or(false));
-        if by == By::Rank && limit.1 != -1 {
+        // Redis drops an offset that comes with the count -1, and so takes members that were to be skipped.
+        if by == By::Rank && limit != (0, -1) {
             return Err(CommandError::text(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
             ));
@@ -152,7 +153,6 @@ impl Query {
         // A reverse range by score or name gives its higher end first.
         let is_swapped = is_reverse && by != By::Rank;
         let (min, max) = if is_swapped { (second, first) } else { (first, second) };
-        let limit = if by == By::Rank { (0, -1) } else { limit };
         Ok(Self { bounds: Bounds::parse(by, &min, &max)?, is_reverse, limit, with_scores })
     }
 
@@ -217,7 +217,7 @@ mod tests {
             zrevrange z 1 2 withscores => ("c": ,3, "b": ,2)
             zrange z 2 1 => []
             zrange z 4 9 => []
-            zrange z 0 -1 limit 2 -1 => ["a", "b", "c", "d"]
+            zrange z 0 -1 limit 0 -1 => ["a", "b", "c", "d"]
             "#,
         );
     }
@@ -280,6 +280,8 @@ mod tests {
         Store::check(
             r#"
             zrange z a 1 => -ERR value is not an integer or out of range
+            zrange z 0 1 limit 2 -1 => -ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX
+            zrangestore d z 0 1 limit 2 -1 => -ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX
             zrange z 0 1 limit 0 1 => -ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX
             zrange z - + bylex withscores => -ERR syntax error, WITHSCORES not supported in combination with BYLEX
             zrange z 0 1 rev rev => -ERR syntax error
