@@ -33,7 +33,7 @@ const GROWTH_MAX: usize = 8;
 /// The number in a scan's cursor under which its read-ahead page is kept. It is below [`NUMBERS`], and 0
 /// means that the scan has none.
 pub type ScanNumber = u16;
-pub const NUMBER_BITS: u32 = 12;
+pub const NUMBER_BITS: u32 = 8;
 const NUMBERS: ScanNumber = 1 << NUMBER_BITS;
 
 /// The keys of a page that a scan has read ahead, and has not yet returned to its client.
@@ -266,8 +266,9 @@ mod tests {
     fn the_cached_pages_stay_within_their_memory_limit() {
         let (scan_cache, now) = (ReadAhead::default(), Instant::now());
         let long = "k".repeat(60_000);
-        for _ in 0..2 * BYTES_MAX / long.len() {
-            scan_cache.keep(scan_cache.begin(now), page_of(&[&long], now));
+        let names = [&long[..]; 10];
+        for _ in 0..2 * BYTES_MAX / (names.len() * long.len()) {
+            scan_cache.keep(scan_cache.begin(now), page_of(&names, now));
         }
         let scan_cache = scan_cache.0.lock();
         let kept: usize = scan_cache.scans.iter().filter_map(|scan| Some(scan.page.as_ref()?.bytes)).sum();

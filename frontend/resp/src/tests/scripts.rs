@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use futures_util::future::join_all;
 
 use super::support::TestServer;
+use crate::testing::frame;
 
 /// The SHA-1 digest of the script `return 1`.
 const SHA: &str = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
@@ -155,4 +156,45 @@ async fn scripts_that_find_the_same_keys_in_opposite_order_all_finish() {
     });
     join_all(clients).await;
     server.connect().play("MGET a b => [0 0]").await;
+}
+
+#[tokio::test]
+async fn data_in_keys_may_be_longer_than_a_key() {
+    let long = "x".repeat(70_000);
+    let server = TestServer::new();
+    let mut client = server.connect();
+    client.play(&format!("FUNCTION LOAD {LIBRARY} => lib")).await;
+    let count = "return(redis.call('incr',KEYS[1])+#KEYS[2])";
+    let pipeline = [
+        format!("EVAL {count} 2 a {long}"),
+        format!("EVAL_RO return(#KEYS[1]) 1 {long}"),
+        format!("FCALL bump 2 a {long}"),
+        "MULTI".to_owned(),
+        format!("EVAL {count} 2 a {long}"),
+        "EXEC".to_owned(),
+        format!("EVAL return(redis.pcall('get',KEYS[1]).err) 1 {long}"),
+    ];
+    client.send(pipeline.map(|line| frame('*', &line)).concat()).await;
+    for reply in ["70001", "70000", "2", "OK", "QUEUED", "[70003]"] {
+        assert_eq!(client.next_answer().await, reply);
+    }
+    assert_eq!(client.next_answer().await, "ERR key of 70000 bytes is longer than 65536 bytes");
+}
+
+#[tokio::test]
+async fn cursors_survive_as_lua_numbers() {
+    let mut client = TestServer::new().connect();
+    let fill = "for n = 1, 600 do redis.call('set', 'k' .. n, 1) redis.call('hset', 'h', n, n) \
+        redis.call('sadd', 's', 'm' .. n) redis.call('zadd', 'z', n, n) end";
+    client.play(&format!("EVAL \"{fill}\" 0 => nil")).await;
+    for (scan, found) in
+        [("'scan'", 603), ("'hscan', 'h'", 1_200), ("'sscan', 's'", 600), ("'zscan', 'z'", 1_200)]
+    {
+        let script = format!(
+            "local at, found = 0, 0 repeat local page = redis.call({scan}, tostring(at), 'count', 20) \
+             at, found = tonumber(page[1]), found + #page[2] assert(tostring(at) == page[1]) until at == 0 \
+             return found"
+        );
+        client.play(&format!("EVAL \"{script}\" 0 => {found}")).await;
+    }
 }

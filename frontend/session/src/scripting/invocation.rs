@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tercet_commands::{Args, CodeSource, CommandError, Flag, Property, Reply, parse_i64};
-use tercet_common::Database;
+use tercet_common::{Database, Key};
 use tercet_coordinator::Coordinator;
 use tercet_hub::activity::ACTIVITY;
 use tercet_runner::atomic::Keys;
@@ -113,10 +113,11 @@ impl Invocation {
         }
     }
 
-    /// The keys that the client has declared.
+    /// The keys that the client has declared. Scripts also get their input in KEYS, so a word that is too long for
+    /// a key is left out. It needs no lock, because every command on it fails.
     pub(crate) fn keys(&self) -> Result<Keys, CommandError> {
-        let key = |name: &Bytes| tercet_commands::key(self.database, name.clone());
-        let names = self.form.split(&self.words)?.0.iter().map(key).collect::<Result<_, _>>()?;
+        let key = |name: &Bytes| Key::new(self.database, name.clone()).ok();
+        let names = self.form.split(&self.words)?.0.iter().filter_map(key).collect();
         Ok(Keys { names, whole: true, ..Keys::default() })
     }
 

@@ -5,8 +5,8 @@ mod topology;
 
 use std::ops::RangeInclusive;
 
-use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, Tips, quoted};
-use tercet_common::key::SLOTS;
+use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, Syntax, Tips, quoted};
+use tercet_common::key::{SLOTS, hash_slot};
 use tercet_runner::Pending;
 
 use self::topology::{Node, Topology, id_of};
@@ -155,7 +155,7 @@ fn info(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandErr
 
 fn key_slot(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
     check_enabled(context)?;
-    Ok(Pending::Ready(Reply::Integer(args.next_key()?.slot().into())))
+    Ok(Pending::Ready(Reply::Integer(hash_slot(&args.next_bytes()?).into())))
 }
 
 fn my_id(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {

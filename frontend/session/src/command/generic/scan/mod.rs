@@ -1,32 +1,24 @@
-//! `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
+//! The command SCAN.
 //!
-//! A cursor is a place in the order of the engine's listings, so nothing that a server keeps is
-//! needed between two calls, and a cursor stays good through restarts and ring changes. It also
-//! holds the number of the scan, under which keys may have been read ahead: see
-//! `frontend/coordinator/src/read_ahead.rs`.
-//!
-//! ```text
-//!  51      42 41                     12 11         0
-//! ┌──────────┬─────────────────────────┬────────────┐
-//! │partition │ first 30 bits of a hash │ scan's no. │   0 is the start, and as an answer the end
-//! └──────────┴─────────────────────────┴────────────┘
-//! ```
-//!
-//! 52 bits, because JavaScript clients keep it in a double. A page therefore ends between two
-//! hashes that differ in their first 30 bits; keys that share them are always on one page. Cursors
-//! of older releases hold 42 bits of the hash and no number: they lead to the same place, or a few
-//! keys before it.
+//! A [cursor](Cursor) is a place in the order of the engine's listings, so nothing that a server keeps is needed
+//! between two calls, and a cursor stays good through restarts and ring changes. A place has only the first bits
+//! of a key's hash. A page therefore ends between two hashes that differ in these bits; keys that share them are
+//! always on one page.
+
+mod cursor;
 
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tercet_commands::glob::glob_match;
 use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, Syntax, Tips};
-use tercet_common::{DataType, Database, KeyFilter, KeyHash, ListedKey, PARTITIONS, PartitionId};
-use tercet_coordinator::read_ahead::{self, Ahead, NUMBER_BITS, ScanNumber};
-use tercet_coordinator::{Coordinator, OpError, RowId};
+use tercet_common::{DataType, Database, KeyFilter, ListedKey};
+use tercet_coordinator::read_ahead::{self, Ahead};
+use tercet_coordinator::{Coordinator, OpError};
 use tercet_runner::Pending;
 
+use self::cursor::{Cursor, Place};
+pub use self::cursor::{cursor_at, partition_of};
 use crate::command::{Handler, Spec};
 
 pub(super) static SCAN: Spec = Spec {
@@ -55,74 +47,6 @@ const COUNT_DEFAULT: usize = 10;
 
 /// How long a SCAN call that has found no key keeps reading before it answers with an empty page.
 const EMPTY_PAGE_TIMEOUT: Duration = Duration::from_millis(100);
-
-const PREFIX_BITS: u32 = 30;
-/// The number of trailing bits of a key hash that a cursor does not hold.
-const TAIL_BITS: u32 = 128 - PREFIX_BITS;
-
-/// A position between two keys in the order of listings: a partition and the first 30 bits of a key
-/// hash. It is a SCAN cursor without the number of the scan.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Place(u64);
-
-impl Place {
-    const START: Self = Self(0);
-
-    /// The place before all keys that share the position's partition and prefix.
-    fn before(position: RowId) -> Self {
-        let prefix = u128::from_be_bytes(position.hash.0) >> TAIL_BITS;
-        // Only 30 bits of the hash are left, so the cast loses nothing.
-        Self(u64::from(position.partition.get()) << PREFIX_BITS | prefix as u64)
-    }
-
-    fn of(key: &ListedKey) -> Self {
-        Self::before(RowId { partition: key.place.0, hash: key.place.1 })
-    }
-
-    /// Returns the first row id at this place, or `None` if the place is past the last partition,
-    /// as for cursors that were never given out.
-    fn position(self) -> Option<RowId> {
-        let partition = u16::try_from(self.0 >> PREFIX_BITS).ok().filter(|id| *id < PARTITIONS)?;
-        let prefix = self.0 & ((1 << PREFIX_BITS) - 1);
-        let hash = KeyHash((u128::from(prefix) << TAIL_BITS).to_be_bytes());
-        Some(RowId { partition: PartitionId::new(partition)?, hash })
-    }
-}
-
-/// The cursor as a client sees it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Cursor {
-    place: Place,
-    number: ScanNumber,
-}
-
-impl Cursor {
-    /// The cursor 0, which starts a scan when a client sends it, and ends the scan when it is
-    /// returned.
-    const ZERO: Self = Self { place: Place::START, number: 0 };
-
-    fn parse(text: &[u8]) -> Result<Self, CommandError> {
-        let number = std::str::from_utf8(text).ok().and_then(|text| text.parse::<u64>().ok());
-        let number = number.ok_or(CommandError::text("ERR invalid cursor"))?;
-        let mask = (1 << NUMBER_BITS) - 1;
-        Ok(Self { place: Place(number >> NUMBER_BITS), number: (number & mask) as ScanNumber })
-    }
-
-    fn as_number(self) -> u64 {
-        self.place.0 << NUMBER_BITS | u64::from(self.number)
-    }
-}
-
-/// Returns the partition in which a SCAN cursor continues, or `None` if the cursor is malformed or
-/// past the last partition.
-pub fn partition_of(cursor: &[u8]) -> Option<PartitionId> {
-    Some(Cursor::parse(cursor).ok()?.place.position()?.partition)
-}
-
-/// The cursor before the first key of a partition.
-pub fn cursor_at(id: PartitionId) -> u64 {
-    Cursor { place: Place::before(RowId::start_of(id)), number: 0 }.as_number()
-}
 
 struct Options {
     pattern: Option<Bytes>,
@@ -261,9 +185,9 @@ impl Scan {
         let cursor = match self.ahead {
             _ if coordinator.is_of_shard() => Cursor { place: next, number: 0 },
             Some(page) if next != Place::START => {
-                let number = match self.cursor {
-                    Cursor::ZERO => coordinator.ahead().begin(self.began),
-                    cursor => cursor.number,
+                let number = match self.cursor.number {
+                    0 => coordinator.ahead().begin(self.began),
+                    number => number,
                 };
                 coordinator.ahead().keep(number, page);
                 Cursor { place: next, number }
@@ -279,9 +203,10 @@ mod tests {
     use std::collections::HashSet;
 
     use tercet_commands::testing::words;
-    use tercet_common::UnixMillis;
-    use tercet_coordinator::KeyPage;
+    use tercet_common::{KeyHash, PartitionId, UnixMillis};
+    use tercet_coordinator::{KeyPage, RowId};
 
+    use super::cursor::TAIL_BITS;
     use super::*;
     use crate::command::testing::Gateway;
 
@@ -352,38 +277,26 @@ mod tests {
     }
 
     #[test]
-    fn cursors_fit_a_double_and_lead_back() {
-        let partition = PartitionId::new(PARTITIONS - 1).unwrap();
-        let place = Place::before(RowId { partition, hash: KeyHash([0xff; 16]) });
-        let last = Cursor { place, number: (1 << NUMBER_BITS) - 1 };
-        assert!(last.as_number() < 1 << 53);
-        assert_eq!(Cursor::parse(last.as_number().to_string().as_bytes()), Ok(last));
-        let position = place.position().unwrap();
-        assert_eq!((position.partition, Place::before(position)), (partition, place));
-        assert_eq!(&position.hash.0[..4], &[0xff, 0xff, 0xff, 0xfc]);
-        assert_eq!(Place(place.0 + 1).position(), None);
-    }
-
-    #[test]
-    fn a_cursor_of_an_older_release_misses_nothing() {
+    fn every_cursor_of_an_older_release_leads_to_the_remaining_keys() {
         let gateway = Gateway::new();
         let mut places = Vec::new();
         for i in 0..300 {
             let key = tercet_common::Key::new(Database::ZERO, format!("key:{i}")).unwrap();
-            places.push((key.partition().get(), u128::from_be_bytes(key.hash().0)));
+            places.push((key.partition().get(), u128::from_be_bytes(key.hash().0), key.bytes()));
             gateway.run(&words(&format!("set key:{i} v")));
         }
         places.sort_unstable();
-        // The partition and the first 42 bits of the hash of the key that is to come next.
-        let (partition, hash) = places[100];
-        let mut cursor = (u64::from(partition) << 42 | (hash >> 86) as u64).to_string();
-        let mut seen = HashSet::new();
-        while cursor != "0" {
-            let (next, keys) = words_of(gateway.run(&words(&format!("scan {cursor} count 7"))));
-            seen.extend(keys);
-            cursor = next;
+        for (at, (partition, hash, _)) in places.iter().enumerate() {
+            let mut cursor =
+                (u64::from(*partition) << 42 | ((hash >> 98) as u64) << 12 | at as u64).to_string();
+            let mut seen = Vec::new();
+            while cursor != "0" {
+                let (next, keys) = words_of(gateway.run(&words(&format!("scan {cursor} count 150"))));
+                seen.extend(keys);
+                cursor = next;
+            }
+            assert!(seen.iter().eq(places[at..].iter().map(|(.., name)| name)), "from key {at}");
         }
-        assert_eq!(seen.len(), 200);
     }
 
     #[test]
@@ -441,7 +354,7 @@ mod tests {
     }
 
     fn listed(tail: u128) -> ListedKey {
-        // Real keys with the same 30 bits are rare, so these lie at tails of one prefix.
+        // Real keys with the same prefix are rare, so these lie at tails of one prefix.
         let key = tercet_common::Key::new(Database::ZERO, tail.to_string()).unwrap();
         let hash = KeyHash((7 << TAIL_BITS | tail).to_be_bytes());
         ListedKey { place: (PartitionId::MIN, hash), key, data_type: DataType::String, expires_at: None }
