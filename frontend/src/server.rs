@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use tercet_config::Config;
 use tercet_os::fail_stop::{self, vital};
 use tercet_os::net::TcpListener;
 use tercet_os::thread::RuntimeThread;
+use tercet_resp::unix::UnixListener;
 use tercet_session::clients::Port;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -32,6 +34,8 @@ pub enum StartError {
     Membership(#[from] tercet_membership::StartError),
     #[error("the {protocol} listener {address} cannot be opened: {source} (setting `{setting}`)")]
     Listen { protocol: &'static str, setting: &'static str, address: SocketAddr, source: io::Error },
+    #[error("the Unix socket {} cannot be opened: {reason} (setting `unixsocket`)", path.display())]
+    UnixSocket { path: PathBuf, reason: io::Error },
 }
 
 /// The local addresses of a frontend's listeners, with the real ports where 0 was configured.
@@ -78,6 +82,13 @@ impl Frontend {
             Some(address) => Some(listen("Sentinel", "sentinel", address).await?),
             None => None,
         };
+        let unix = match &config.unix_socket {
+            Some(path) => {
+                let bound = UnixListener::bind(path, config.unix_socket_mode).await;
+                Some(bound.map_err(|reason| StartError::UnixSocket { path: path.clone(), reason })?)
+            }
+            None => None,
+        };
         lifecycle::fit_clients(&mut config);
         let config = Arc::new(config);
         let (shared, reports) = Shared::new(config.clone());
@@ -108,9 +119,9 @@ impl Frontend {
         let tasks = TaskTracker::new();
         let port = if sentinel.is_some() { Port::Data } else { Port::Combined };
         if let Some(sentinel) = sentinel {
-            tasks.spawn(vital(listeners::serve_resp(sentinel, Port::Sentinel, shared.clone())).boxed());
+            tasks.spawn(vital(listeners::serve_resp(sentinel, None, Port::Sentinel, shared.clone())).boxed());
         }
-        let resp = tasks.spawn(vital(listeners::serve_resp(resp, port, shared.clone())).boxed());
+        let resp = tasks.spawn(vital(listeners::serve_resp(resp, unix, port, shared.clone())).boxed());
         let rest_in_stalls =
             liveness.spawn(vital(listeners::serve_rest_in_stalls(rest_in_stalls, shared.clone())));
         let rest = tasks.spawn(vital(listeners::serve_rest(rest, shared)).boxed());

@@ -67,6 +67,9 @@ fn relations(r: &mut Reader<'_>, c: &Config) {
     if c.sentinel_open && c.sentinel_listen.is_none() {
         r.problem("`sentinel-open` needs a separate port: set `sentinel` too");
     }
+    if c.unix_socket_mode != 0 && c.unix_socket.is_none() {
+        r.problem("`unixsocketperm` needs a socket: set `unixsocket` too");
+    }
     if c.read_lease > LEASE_MAX {
         r.problem(format!("`read-lease` must be at most {LEASE_MAX:?}, since a failover waits for it"));
     }
@@ -127,6 +130,8 @@ mod tests {
             ("workers", "a=7@x,b,c"),
             ("resp", "[::1]:1"),
             ("rest", "[::1]:2"),
+            ("unixsocket", "/run/tercet.sock"),
+            ("unixsocketperm", "770"),
             ("sentinel", "[::1]:5"),
             ("sentinel-names", "orders,jobs"),
             ("sentinel-open", "yes"),
@@ -224,6 +229,19 @@ mod tests {
         assert_eq!(slow(&[("request-timeout", "5s")]), 5);
         assert_eq!(slow(&[("request-timeout", "5s"), ("slow-timeout", "9s")]), 9);
         assert_eq!(slow(&[("request-timeout", "5s"), ("slow-timeout", "1s")]), 5);
+    }
+
+    #[test]
+    fn a_unix_socket_needs_a_usable_path_and_octal_permissions() {
+        let parse = |pairs: &[(&str, &str)]| parse(&[pairs, &[("workers", "a,b,c")]].concat());
+        let config = parse(&[("unixsocket", "/s"), ("unixsocketperm", "0660")]).unwrap();
+        assert_eq!((config.unix_socket.unwrap().to_str(), config.unix_socket_mode), (Some("/s"), 0o660));
+        for (path, mode) in
+            [("/s", "778"), ("/s", "1777"), ("/dir/", "0"), ("/a\nb", "0"), (&"/s".repeat(60), "0")]
+        {
+            assert!(parse(&[("unixsocket", path), ("unixsocketperm", mode)]).is_err(), "{path} {mode}");
+        }
+        assert!(parse(&[("unixsocketperm", "700")]).unwrap_err().contains("set `unixsocket` too"));
     }
 
     #[test]

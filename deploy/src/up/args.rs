@@ -11,6 +11,7 @@ use tercet_cli::args::{PasswordArgs, PlaceArgs};
 
 use super::ports::Listeners;
 use super::tls::TlsArgs;
+use super::unix::UnixArgs;
 use crate::settings::local::{self, LocalSettings, Supplied};
 use crate::settings::{Environment, Problems, shard_count, yes_no};
 
@@ -50,6 +51,8 @@ pub(crate) struct UpArgs {
     /// A separate port for Sentinel clients; port 0 takes a free one
     #[arg(long, value_name = "HOST:PORT", env = "TERCET_SENTINEL", value_parser = address::listen)]
     pub(crate) sentinel: Option<SocketAddr>,
+    #[command(flatten)]
+    pub(crate) unix: UnixArgs,
     /// Keep a continuous archive in this directory, or at s3://BUCKET/PREFIX
     #[arg(long, value_name = "URL", env = "TERCET_ARCHIVE", hide_env_values = true)]
     pub(crate) archive: Option<String>,
@@ -112,6 +115,7 @@ impl UpArgs {
             if is_open("postgres_bin") {
                 self.postgres_bin = file.get("postgres-bin", path);
             }
+            self.unix.complete(file);
             self.tls.complete(file, is_open);
             if self.password.password.as_deref() == Some("") {
                 file.problem("--password is empty: leave it out to run without a password");
@@ -205,6 +209,18 @@ mod tests {
         assert_eq!((args.place.data_dir, args.password.password), (None, None));
         assert_eq!((settings.frontend.dataset_bytes_max, settings.frontend.owner_cache_bytes), (7, 8));
         assert_eq!(settings.parts.get("TERCET_OWNER_CACHE_BYTES").unwrap(), "8");
+    }
+
+    #[test]
+    fn each_frontend_gets_a_unix_socket_of_its_own() {
+        let file = "unixsocket = '/file'\nunixsocketperm = 770";
+        for (flags, path) in [(&[][..], "/file"), (&["--unixsocket=/flag"], "/flag")] {
+            let (args, settings) = read(flags, &[], file).unwrap();
+            assert_eq!(args.unix.flags(0), [&format!("--unixsocket={path}"), "--unixsocketperm=770"]);
+            assert_eq!(args.unix.flags(1)[0], format!("--unixsocket={path}.2"));
+            assert!(settings.parts.names().is_empty());
+        }
+        assert!(read(&["--unixsocketperm=700"], &[], "").unwrap_err().contains("set `unixsocket` too"));
     }
 
     #[test]

@@ -27,6 +27,7 @@ use super::postgres::create;
 use super::postgres::find::Installation;
 use super::postgres::server::Server;
 use super::tls::LocalTls;
+use super::unix::UnixArgs;
 use super::welcome::Call;
 use super::{death, welcome};
 use crate::http;
@@ -65,6 +66,7 @@ pub(super) struct Plan {
     pub(super) ports: Ports,
     /// Where each frontend listens for clients.
     pub(super) frontends: Vec<Listeners>,
+    pub(super) unix: UnixArgs,
     pub(super) password: bool,
     pub(super) settings: PartSettings,
     /// The shares of memory for each frontend and each worker. A worker that is added later gets as much as the
@@ -547,6 +549,7 @@ fn frontend(factory: &PartFactory, index: usize) -> Spec {
         flag("frontend-name", &id),
     ];
     args.extend(plan.memory.per_frontend.map(|bytes| flag("memory-bytes", bytes)));
+    args.extend(plan.unix.flags(index));
     args.extend(sentinel.map(|address| flag("sentinel", address)));
     args.extend(plan.archive.iter().map(|archive| flag("archive", archive)));
     if plan.password {

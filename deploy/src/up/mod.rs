@@ -27,6 +27,7 @@ mod postgres;
 pub(crate) mod preflight;
 mod protections;
 mod tls;
+mod unix;
 pub(crate) mod welcome;
 
 use std::io::ErrorKind;
@@ -188,6 +189,7 @@ async fn up(mut args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
         manifest,
         ports,
         frontends: frontends.clone(),
+        unix: args.unix.clone(),
         password: password.is_some(),
         settings: settings.parts,
         memory,

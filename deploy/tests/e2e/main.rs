@@ -54,4 +54,5 @@ mod tls;
 mod tools;
 mod traces;
 mod transactions;
+mod unix_sockets;
 mod upgrade;

@@ -44,6 +44,15 @@ settings! {
         #[setting("resp", "HOST:PORT", default = "127.0.0.1:6379", parse = listen, compare = never)]
         pub resp_listen: SocketAddr,
 
+        /// A Unix socket at which Redis clients connect too, without TLS
+        #[setting("unixsocket", "PATH", parse = socket_path, compare = never)]
+        /// The path is absolute.
+        pub unix_socket: Option<PathBuf> = None,
+
+        /// The permissions of `unixsocket` in octal digits, e.g. `770`; 0 leaves them to the umask
+        #[setting("unixsocketperm", "MODE", default = "0", parse = file_mode, compare = never)]
+        pub unix_socket_mode: u32,
+
         /// Where Sentinel clients ask for the active frontend, if not at `resp`
         #[setting("sentinel", "HOST:PORT", parse = listen, compare = never)]
         /// This port answers only as a Redis Sentinel.

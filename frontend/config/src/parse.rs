@@ -79,6 +79,22 @@ pub(crate) fn absolute_path(text: &str) -> Result<PathBuf, String> {
     std::path::absolute(text).map_err(|_| "a path".to_owned())
 }
 
+/// Parses the path of a Unix socket, and makes it absolute.
+pub fn socket_path(text: &str) -> Result<PathBuf, String> {
+    let path = absolute_path(text).ok().filter(|_| !text.contains(char::is_control) && !text.ends_with('/'));
+    let path = path.ok_or("the path of a file")?;
+    match std::os::unix::net::SocketAddr::from_pathname(&path) {
+        Ok(_) => Ok(path),
+        Err(_) => Err("a shorter path: that of a Unix socket has at most about 100 bytes".to_owned()),
+    }
+}
+
+/// Parses the permission bits of a file from octal digits, as `chmod` does.
+pub fn file_mode(text: &str) -> Result<u32, String> {
+    let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o777);
+    mode.ok_or_else(|| "octal digits from 0 to 777".to_owned())
+}
+
 /// Parses the place of the archive, where an empty text means that there is none. A wrong URL may hold a password.
 pub(crate) fn archive(text: &str) -> Result<Option<Location>, Invalid> {
     let location = (!text.is_empty()).then(|| text.parse::<Location>()).transpose();

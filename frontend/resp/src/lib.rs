@@ -4,8 +4,8 @@
 //! socket ─bytes─▶ scanner ─words─▶ dispatcher ─replies, in order─▶ encode ─bytes─▶ socket
 //! ```
 //!
-//! `server` accepts clients, `connection` serves one, and `handover` moves it to another frontend. `socket` deals
-//! with clients that do not read their replies.
+//! `server` and `unix` accept clients, `connection` serves one, and `handover` moves it to another frontend.
+//! `socket` deals with clients that do not read their replies.
 
 pub mod connection;
 pub mod handover;
@@ -19,5 +19,6 @@ pub mod socket;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+pub mod unix;
 
 pub use server::serve;

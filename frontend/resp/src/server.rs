@@ -103,11 +103,11 @@ pub async fn accept(listener: Listener, mut serve: impl FnMut(Stream, Peer)) {
     let refused = metrics::CLIENTS_REFUSED.counter(&["tls"]);
     let mut listener = listener.refusing(TLS_REQUIRED, refused);
     let accepted = metrics::CLIENTS_ACCEPTED.counter(&["resp"]);
-    let mut failing = false;
+    let mut accepting = Accepting::default();
     loop {
         match listener.accept().await {
             Ok((stream, remote)) => {
-                failing = false;
+                accepting.succeed();
                 accepted.increment(1);
                 match stream.tcp().set_keepalive(KEEPALIVE).and_then(|()| stream.tcp().local_addr()) {
                     Ok(local) => {
@@ -125,13 +125,28 @@ pub async fn accept(listener: Listener, mut serve: impl FnMut(Stream, Peer)) {
                     Err(error) => tracing::debug!(%error, "client was gone before it was served"),
                 }
             }
-            Err(error) => {
-                if !std::mem::replace(&mut failing, true) {
-                    tracing::warn!(%error, "cannot accept clients; trying again until it works");
-                }
-                tokio::time::sleep(ACCEPT_RETRY).await;
-            }
+            Err(error) => accepting.pause(&error).await,
         }
+    }
+}
+
+/// Remembers whether a listener's last accept has failed, so that a run of failures is logged once.
+#[derive(Default)]
+pub(crate) struct Accepting {
+    is_failing: bool,
+}
+
+impl Accepting {
+    pub(crate) fn succeed(&mut self) {
+        self.is_failing = false;
+    }
+
+    /// Waits after a failed accept until it is time for the next attempt.
+    pub(crate) async fn pause(&mut self, error: &io::Error) {
+        if !std::mem::replace(&mut self.is_failing, true) {
+            tracing::warn!(%error, "cannot accept clients; trying again until it works");
+        }
+        tokio::time::sleep(ACCEPT_RETRY).await;
     }
 }
 

@@ -2,7 +2,8 @@
 //! its task.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -25,7 +26,10 @@ pub const KEEPALIVE: Duration = Duration::from_secs(300);
 /// The two ends of a client's connection, and the listener and standby through which it came.
 #[derive(Debug, Clone, Default)]
 pub struct Peer {
+    /// The address that identifies the connection, also while it moves between frontends. Users are shown
+    /// [`Self::address`].
     pub remote: String,
+    /// The address at which the client has connected. For a Unix socket it is the absolute path and `:0`.
     pub local: String,
     /// The socket's file descriptor; -1 where there is none.
     pub fd: i32,
@@ -66,9 +70,32 @@ impl Port {
 }
 
 impl Peer {
+    /// Describes a client of the Unix socket at the absolute `path`.
+    ///
+    /// Such a client has no address, so it gets a random one on loopback. That tells it from the socket's other
+    /// clients at a failover, and makes every frontend take it for a local client, even one of release 0.6.
+    pub fn at_unix_socket(path: &Path, fd: i32) -> Self {
+        let ip = Ipv4Addr::new(127, rand::random(), rand::random(), rand::random());
+        let remote = SocketAddr::from((ip, rand::random::<u16>())).to_string();
+        Self { remote, local: format!("{}:0", path.display()), fd, ..Self::default() }
+    }
+
+    /// Returns the path of the Unix socket at which the client has connected, if it has.
+    pub fn unix_socket(&self) -> Option<&str> {
+        self.local.strip_suffix(":0").filter(|path| path.starts_with('/'))
+    }
+
+    /// Returns the client's address as CLIENT LIST shows it. As in Redis, all clients of a Unix socket have the same.
+    pub fn address(&self) -> &str {
+        if self.unix_socket().is_some() { &self.local } else { &self.remote }
+    }
+
     /// Returns the client's IP address, or `None` for the session of a REST request.
     pub fn ip(&self) -> Option<IpAddr> {
-        self.remote.parse().ok().map(|remote: SocketAddr| remote.ip())
+        match self.unix_socket() {
+            Some(_) => Some(Ipv4Addr::LOCALHOST.into()),
+            None => self.remote.parse().ok().map(|remote: SocketAddr| remote.ip()),
+        }
     }
 }
 

@@ -539,7 +539,12 @@ impl Dispatcher {
                 (true, _) => return,
             };
             for words in commands.iter().filter(|_| gateway.slowlog.is_slow(took)) {
-                gateway.slowlog.push(took, words, self.session.client.peer.remote.clone(), name.clone());
+                gateway.slowlog.push(
+                    took,
+                    words,
+                    self.session.client.peer.address().to_owned(),
+                    name.clone(),
+                );
             }
         }
     }

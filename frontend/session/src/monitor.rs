@@ -19,6 +19,8 @@ pub(super) fn show(gateway: &Gateway, session: &Session, entry: &Entry, words: &
     let queue = session.queue_of(entry).filter(|queue| !queue.is_broken);
     let queued =
         queue.iter().flat_map(|queue| &queue.commands).map(|queued| (queued.entry, &queued.words[..]));
+    let peer = &session.client.peer;
+    let origin = peer.unix_socket().map_or_else(|| peer.remote.clone(), |path| format!("unix:{path}"));
     let mut database = session.database();
     for (entry, words) in queued.chain([(entry, words)]).filter(|(entry, _)| !entry.has(Flag::Admin)) {
         if entry.name == "select" {
@@ -26,11 +28,7 @@ pub(super) fn show(gateway: &Gateway, session: &Session, entry: &Entry, words: &
             let number = number.filter(|number| *number < gateway.config.databases);
             database = number.and_then(Database::new).unwrap_or(database);
         }
-        monitors.show(
-            database,
-            &session.client.peer.remote,
-            redacted(entry, words).as_deref().unwrap_or(words),
-        );
+        monitors.show(database, &origin, redacted(entry, words).as_deref().unwrap_or(words));
     }
 }
 

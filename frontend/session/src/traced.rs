@@ -8,7 +8,7 @@ use super::Session;
 
 /// Keeps the command's span open until its reply is ready.
 pub(super) fn follow(command: Command, session: &Session, started: Result<Pending, CommandError>) -> Pending {
-    command.span().set("client.address", session.client.peer.remote.clone());
+    command.span().set("client.address", session.client.peer.address().to_owned());
     command.span().set("db.namespace", session.database().get().to_string());
     Pending::later(async move {
         let answer = match started {

@@ -3,6 +3,7 @@
 //! The system hands out the lowest free descriptor. So if no client keeps one above a certain number, all higher
 //! ones are the cluster's, however the clients are spread over ports, routes and handshakes.
 
+use std::os::fd::RawFd;
 use std::sync::Arc;
 
 use nix::sys::resource::{Resource, getrlimit};
@@ -42,6 +43,12 @@ pub(super) fn rest_listener(tcp: TcpListener, shared: &Arc<Shared>) -> Listener 
     listener(tcp, shared.clone(), for_clients() + FOR_HTTP, tercet_rest::TOO_MANY_CLIENTS)
 }
 
+/// Returns a function that says whether a client of the Unix socket may keep its file descriptor.
+pub(super) fn unix_check(shared: &Shared) -> impl Fn(RawFd) -> bool {
+    let first_reserved = for_clients();
+    move |descriptor| admits(descriptor, first_reserved, shared)
+}
+
 fn listener(
     tcp: TcpListener,
     shared: Arc<Shared>,
@@ -49,12 +56,20 @@ fn listener(
     refusal: &'static [u8],
 ) -> Listener {
     Listener::new(tcp, shared.config.tls.clone()).admitting(move |stream| {
-        let is_reserved = usize::try_from(stream.descriptor()).is_ok_and(|it| it >= first_reserved);
-        if is_reserved {
-            metrics::CLIENTS_REFUSED.counter(&["limit"]).increment(1);
-            shared.count(|replies| replies.kept_out("its limit on open files"));
+        let is_admitted = admits(stream.descriptor(), first_reserved, &shared);
+        if !is_admitted {
             _ = stream.try_write(refusal);
         }
-        !is_reserved
+        is_admitted
     })
+}
+
+/// Returns whether a new client may keep this descriptor, and counts it as refused if not.
+fn admits(descriptor: RawFd, first_reserved: usize, shared: &Shared) -> bool {
+    let is_reserved = usize::try_from(descriptor).is_ok_and(|it| it >= first_reserved);
+    if is_reserved {
+        metrics::CLIENTS_REFUSED.counter(&["limit"]).increment(1);
+        shared.count(|replies| replies.kept_out("its limit on open files"));
+    }
+    !is_reserved
 }

@@ -6,43 +6,73 @@ use axum::body::{Body, HttpBody};
 use axum::extract::Request;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use futures_util::future::join;
+use futures_util::future::join3;
 use parking_lot::Mutex;
 use tercet_common::metrics;
 use tercet_os::net::TcpListener;
 use tercet_os::thread;
 use tercet_resp::server::{self, Connected};
+use tercet_resp::unix::{self, UnixListener};
 use tercet_session::clients::{Peer, Port};
+use tercet_tls::Stream;
+use tokio::net::UnixStream;
 use tokio::task::JoinSet;
+use tokio_util::either::Either;
 
-use super::descriptors::{resp_listener, rest_listener};
+use super::descriptors::{resp_listener, rest_listener, unix_check};
 use super::relay::{client, http};
 use super::{Route, Shared};
 
 const CUT_OFF: &[u8] = b"-LOADING this frontend is cut off from the cluster; try another one\r\n";
 
-/// Accepts Redis clients on `listener` until the frontend closes, and then lets their commands finish for a bounded
-/// time. While the frontend is cut off, it refuses new clients and disconnects the others.
-pub(crate) async fn serve_resp(listener: TcpListener, port: Port, shared: Arc<Shared>) {
+/// The connection of a Redis client. One type serves both kinds, so that the connection's code is compiled once.
+type RespStream = Either<Stream, UnixStream>;
+
+fn refuse(stream: RespStream, message: &[u8]) {
+    match stream {
+        Either::Left(tcp) => tcp.refuse(message),
+        Either::Right(local) => unix::refuse(local, message),
+    }
+}
+
+/// Accepts Redis clients on `listener` and `unix` until the frontend closes, and then lets their commands finish for a
+/// bounded time. While the frontend is cut off, it refuses new clients and disconnects the others.
+pub(crate) async fn serve_resp(
+    listener: TcpListener,
+    unix: Option<UnixListener>,
+    port: Port,
+    shared: Arc<Shared>,
+) {
     let clients = Mutex::new(JoinSet::new());
-    let accept = server::accept(resp_listener(listener, &shared), |stream, peer| {
+    let serve = |stream: RespStream, peer: Peer| {
         if *shared.is_cut_off.borrow() {
             metrics::CLIENTS_REFUSED.counter(&["cut_off"]).increment(1);
             shared.count(|replies| replies.failed("LOADING"));
-            return stream.refuse(CUT_OFF);
+            return refuse(stream, CUT_OFF);
         }
         let mut clients = clients.lock();
         while clients.try_join_next().is_some() {}
         // On the other routes a gateway applies the limit.
         if matches!(*shared.route.borrow(), Route::Wait) && clients.len() >= shared.config.clients_max {
-            return stream.refuse(server::TOO_MANY_CLIENTS);
+            return refuse(stream, server::TOO_MANY_CLIENTS);
         }
         let serve = client::serve(stream, Peer { port, ..peer }, shared.clone());
         clients.spawn(async move {
             let _counted = Connected::count();
             serve.await;
         });
-    });
+    };
+    let accept =
+        server::accept(resp_listener(listener, &shared), |stream, peer| serve(Either::Left(stream), peer));
+    let accept_unix = async {
+        let Some(listener) = unix else { return };
+        let admits = unix_check(&shared);
+        let accept = listener.accept(|stream, peer| match admits(peer.fd) {
+            true => serve(Either::Right(stream), peer),
+            false => unix::refuse(stream, server::TOO_MANY_CLIENTS),
+        });
+        accept.await;
+    };
     let send_away = async {
         let mut is_cut_off = shared.is_cut_off.subscribe();
         while is_cut_off.changed().await.is_ok() {
@@ -51,7 +81,7 @@ pub(crate) async fn serve_resp(listener: TcpListener, port: Port, shared: Arc<Sh
             }
         }
     };
-    shared.closing.run_until_cancelled(join(accept, send_away)).await;
+    shared.closing.run_until_cancelled(join3(accept, accept_unix, send_away)).await;
     let mut clients = clients.into_inner();
     let drained = async { while clients.join_next().await.is_some() {} };
     if tokio::time::timeout(server::drain_timeout(&shared.config), drained).await.is_err() {

@@ -34,6 +34,7 @@ mod syntax;
 mod tls;
 mod tracking;
 mod transactions;
+mod unix;
 mod users;
 mod values;
 mod waits;

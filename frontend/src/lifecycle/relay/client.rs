@@ -109,7 +109,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
 
     async fn serve(&mut self, shared: &Shared) {
         if self.follow(shared).await.is_err() {
-            server::report_slow_reader(&self.peer.remote);
+            server::report_slow_reader(self.peer.address());
         }
     }
 
@@ -156,7 +156,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         };
         let end = connection.run_local(&mut self.handover, &mut self.output).await;
         let has_moved = matches!(end, End::Moved);
-        server::report(end, &self.peer.remote, gateway);
+        server::report(end, self.peer.address(), gateway);
         has_moved
     }
 

@@ -152,7 +152,7 @@ impl Port {
                     let resume_point = Some(wire::resume_point_to_wire(ResumePoint::default()));
                     self.emit(Output { resume_point, is_closed: true, ..Output::default() });
                 }
-                server::report(end, &peer.remote, &gateway);
+                server::report(end, peer.address(), &gateway);
             }
         }
     }

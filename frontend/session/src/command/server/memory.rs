@@ -112,7 +112,7 @@ fn doctor(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandE
         .filter(|(_, bytes)| *bytes > LARGE_CLIENT_BYTES);
     let mut lines: Vec<String> = large
         .map(|(client, bytes)| {
-            format!("Client {} ({}) takes {bytes} bytes.\n", client.id, client.peer.remote)
+            format!("Client {} ({}) takes {bytes} bytes.\n", client.id, client.peer.address())
         })
         .collect();
     if lines.is_empty() {

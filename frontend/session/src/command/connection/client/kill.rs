@@ -104,7 +104,7 @@ impl Filter {
             && client.age().as_secs() >= self.age_min
             && self.id.is_none_or(|id| id == client.id)
             && self.user.as_ref().is_none_or(|user| client.labels.lock().user == *user)
-            && self.addr.as_ref().is_none_or(|addr| addr == client.peer.remote.as_bytes())
+            && self.addr.as_ref().is_none_or(|addr| addr == client.peer.address().as_bytes())
             && self.laddr.as_ref().is_none_or(|laddr| laddr == client.peer.local.as_bytes())
     }
 }

@@ -142,6 +142,7 @@ pub(crate) fn describe(client: &Client, gateway: &Gateway, out: &mut String) {
         ('R', tracker.is_some_and(Tracker::is_redirect_broken)),
         ('B', tracker.is_some_and(|tracker| tracker.mode == Mode::Broadcast)),
         ('A', client.is_killed()),
+        ('U', client.peer.unix_socket().is_some()),
         ('e', client.no_evict.load(Ordering::Relaxed)),
         ('T', client.no_touch.load(Ordering::Relaxed)),
     ];
@@ -166,7 +167,7 @@ pub(crate) fn describe(client: &Client, gateway: &Gateway, out: &mut String) {
          oll={pushes} omem={unsent} tot-mem={memory} events={events} cmd={command} user={user} \
          redir={redirect} resp={} lib-name={} lib-ver={}",
         client.id,
-        client.peer.remote,
+        client.peer.address(),
         client.peer.local,
         client.peer.fd,
         labels.name,

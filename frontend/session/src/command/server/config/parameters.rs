@@ -275,6 +275,10 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         COUNT,
         |g, value| g.hub().tracking().set_keys_max(parsed(value)),
     ),
+    fixed("unixsocket", |g| {
+        g.config.unix_socket.as_ref().map_or_else(String::new, |it| it.display().to_string())
+    }),
+    fixed("unixsocketperm", |g| format!("{:o}", g.config.unix_socket_mode)),
     encoding_limit!("zset-max-listpack-entries", sorted_set_entries, COUNT),
     encoding_limit!("zset-max-listpack-value", sorted_set_value, Memory),
 ];
