@@ -29,12 +29,13 @@ RUN install -d -m 700 -o tercet -g tercet /var/lib/tercet-archive
 # For TLS to a hosted PostgreSQL, or to the source of an import.
 COPY --from=program /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=program /usr/local/bin/tercet /usr/local/bin/tercet
-# The roles keep nothing on disk: the root file system may be read-only.
+# The roles keep nothing on disk: the root file system may be read-only, if a frontend gets a volume at /tmp.
 USER 10001:10001
 ENV TERCET_LOG_FORMAT=json
 # RESP, REST (frontend); heartbeats (frontend), replica calls and metrics (worker).
 EXPOSE 6379 8080 7379 7380 9380
 # A frontend is healthy while it can serve, even if some keys have no quorum: proxies cut unhealthy containers off.
+# It answers this without TLS, even if its clients need certificates.
 # A worker's container sets this to http://127.0.0.1:9380/readyz.
 ENV TERCET_HEALTHCHECK_URL=http://127.0.0.1:8080/readyz?scope=frontend
 HEALTHCHECK --interval=5s --timeout=4s --start-period=30s --retries=3 CMD ["tercet", "healthcheck"]

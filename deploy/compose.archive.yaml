@@ -15,8 +15,6 @@ services:
       AWS_ENDPOINT_URL:
     volumes:
       - archive:/var/lib/tercet-archive
-      # `tercet restore` needs temporary files, and the root file system is read-only.
-      - /tmp
   kv-controller2: *controller
 
 volumes:

@@ -32,6 +32,8 @@ x-controller: &controller
   command: [frontend]
   networks: [cluster]
   secrets: [cluster_secret]
+  # For the snapshots of followers that cannot take a stream, and for `tercet restore`. They may be larger than memory.
+  volumes: [/tmp]
 
 x-controller-environment: &controller-environment
   TERCET_WORKERS: w1,w2,w3,w4

@@ -13,6 +13,10 @@ tls:
   # A Secret with tls.crt, tls.key and ca.crt for RESP and REST, valid for NAME.NAMESPACE.svc.
   # Sentinel and cluster clients also need *.NAME-frontend.NAMESPACE.svc.
   clientsSecret: ""
+  # To require certificates from clients, add their authority to that Secret, and name its file in
+  # frontend.settings: {tls-client-ca: /etc/tercet/tls/client-ca.crt}. Then Prometheus and
+  # `kubectl exec … tercet status` use the tls.crt and tls.key of this Secret.
+  operatorSecret: ""
   # The same for mutual TLS between the parts, valid for *.NAME-frontend.NAMESPACE.svc and
   # *.NAME-worker.NAMESPACE.svc.
   clusterSecret: ""

@@ -43,6 +43,10 @@ async fn a_cluster_with_tls_serves_only_certificate_holders_and_reloads() {
     run(&format!("{redis} GET greeting")).await.unwrap_err();
     run(&format!("tercet healthcheck https://{rest}/readyz {trust} {client}")).await.unwrap();
     run(&format!("tercet healthcheck https://{rest}/readyz {trust}")).await.unwrap_err();
+    // These are the chart's probes and the image's health check, which have no certificate.
+    for target in ["/healthz", "/readyz?scope=frontend"] {
+        run(&format!("tercet healthcheck http://{rest}{target}")).await.unwrap();
+    }
     let plain = run(&format!("tercet status --rest {rest}")).await.unwrap_err();
     assert!(plain.contains("requires TLS"), "{plain}");
     run(&format!("tercet drain w1 --cancel --rest {rest} {trust} {client}")).await.unwrap();
@@ -60,6 +64,8 @@ async fn a_cluster_with_tls_serves_only_certificate_holders_and_reloads() {
         assert!(!answers_grpc(worker, outsider).await);
     }
 
+    // The runbook renews an authority by removing its certificate, while its key stays.
+    std::fs::remove_file(file("ca", "crt")).unwrap();
     // Trusting only the renewed certificate succeeds once the frontend has picked it up.
     run(&format!("tercet certs {data}/tls --host localhost --client shop")).await.unwrap();
     let shop = format!("--cert {data}/tls/shop.crt --key {data}/tls/shop.key");

@@ -32,6 +32,7 @@ mod old_records;
 mod openapi;
 mod page;
 mod path;
+mod probes;
 mod problem;
 mod routes;
 mod scrub;

@@ -28,7 +28,7 @@ use tower::ServiceExt;
 
 use super::observe::PROTOCOL;
 use super::socket::{ClientSocket, SocketMetrics};
-use super::{ANSWER_MARGIN, App, BODY_TIMEOUT_FACTOR, router, unread};
+use super::{ANSWER_MARGIN, App, BODY_TIMEOUT_FACTOR, probes, router, unread};
 
 /// The maximum size of the request line and headers together, in bytes. The target alone is at most 65,534
 /// bytes, above which the status is 414.
@@ -97,7 +97,12 @@ async fn accept(listener: Listener, config: &Config, handler: Handler, shutdown:
     let refused = CLIENTS_REFUSED.counter(&["limit"]);
     let slots = Arc::new(Semaphore::new(config.clients_max.min(Semaphore::MAX_PERMITS)));
     let connections = TaskTracker::new();
-    let mut listener = listener.refusing(TLS_REQUIRED, CLIENTS_REFUSED.counter(&["tls"]));
+    let probed = server.clone();
+    let listener = listener.refusing(TLS_REQUIRED, CLIENTS_REFUSED.counter(&["tls"]));
+    let mut listener = listener.answering(move |line| {
+        let response = (probed.handler)(probes::request(line)?);
+        Some(response.map(|response| probes::answer(response.status())).boxed())
+    });
     loop {
         let stream = tokio::select! {
             biased;

@@ -3,12 +3,13 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use metrics::Counter;
 use tercet_os::net::{TcpListener, TcpStream};
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -24,6 +25,13 @@ const HANDSHAKES_MAX: usize = 10_000;
 const LINGER: Duration = Duration::from_secs(1);
 /// The first byte that a TLS client sends. No RESP, HTTP or gRPC request starts with it.
 const HANDSHAKE_RECORD: u8 = 0x16;
+
+/// The most bytes of a plain peer's first line that are read to recognize a health check.
+const PROBE_LINE_BYTES_MAX: usize = 64;
+
+/// The answer to a health check, as it goes over the wire.
+pub type ProbeAnswer = Pin<Box<dyn Future<Output = &'static [u8]> + Send>>;
+type Probes = dyn Fn(&[u8]) -> Option<ProbeAnswer> + Send + Sync;
 
 /// A TCP listener that yields connections after their handshake. Dropping it ends the handshakes in
 /// progress.
@@ -42,11 +50,12 @@ struct Protocol {
     alpn: Option<&'static [u8]>,
     tls_required: &'static [u8],
     refused: Counter,
+    probes: Option<Arc<Probes>>,
 }
 
 impl Listener {
     pub fn new(tcp: TcpListener, tls: Option<Tls>) -> Self {
-        let protocol = Protocol { alpn: None, tls_required: b"", refused: Counter::noop() };
+        let protocol = Protocol { alpn: None, tls_required: b"", refused: Counter::noop(), probes: None };
         Self { tcp, tls, protocol, gate: None, admits: Box::new(|_| true), handshakes: JoinSet::new() }
     }
 
@@ -54,6 +63,17 @@ impl Listener {
     /// peers and failed handshakes.
     pub fn refusing(mut self, tls_required: &'static [u8], refused: Counter) -> Self {
         self.protocol = Protocol { tls_required, refused, ..self.protocol };
+        self
+    }
+
+    /// Makes the listener answer health checks without TLS, even where it requires TLS, since many probes cannot present
+    /// a certificate. `probes` gets the first bytes of each plain peer, and returns `None` to refuse it. Such a
+    /// connection is closed after the answer, and never yielded.
+    pub fn answering(
+        mut self,
+        probes: impl Fn(&[u8]) -> Option<ProbeAnswer> + Send + Sync + 'static,
+    ) -> Self {
+        self.protocol.probes = Some(Arc::new(probes));
         self
     }
 
@@ -123,7 +143,22 @@ async fn accept(
 }
 
 impl Protocol {
-    async fn handshake(self, tcp: TcpStream, remote: SocketAddr, tls: Tls) -> Option<(Stream, SocketAddr)> {
+    /// Reads a plain peer's first line, and returns the answer if that is a health check.
+    async fn answer_probe(&self, tcp: &mut TcpStream) -> Option<&'static [u8]> {
+        let probes = self.probes.as_ref()?;
+        let (mut line, mut len) = ([0; PROBE_LINE_BYTES_MAX], 0);
+        while len < line.len() && !line[..len].contains(&b'\n') {
+            len += tcp.read(&mut line[len..]).await.ok().filter(|read| *read > 0)?;
+        }
+        Some(probes(&line[..len])?.await)
+    }
+
+    async fn handshake(
+        self,
+        mut tcp: TcpStream,
+        remote: SocketAddr,
+        tls: Tls,
+    ) -> Option<(Stream, SocketAddr)> {
         let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
         let refuse = |reason: &str| {
             self.refused.increment(1);
@@ -139,8 +174,11 @@ impl Protocol {
             if tls.mode != Mode::Require {
                 return Some((Stream::Plain(tcp), remote));
             }
-            refuse("the peer does not speak TLS");
-            close(tcp, self.tls_required).await;
+            let answer = timeout_at(deadline, self.answer_probe(&mut tcp)).await.ok().flatten();
+            if answer.is_none() {
+                refuse("the peer does not speak TLS");
+            }
+            close(tcp, answer.unwrap_or(self.tls_required)).await;
             return None;
         }
         let mut config = tls.server_config()?;

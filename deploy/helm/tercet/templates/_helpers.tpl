@@ -6,6 +6,11 @@
 {{ .Values.existingSecret | default (include "tercet.name" .) }}
 {{- end }}
 
+{{/* The file of the clients' authorities, if clients must present a certificate. */}}
+{{- define "tercet.clientCa" -}}
+{{ get (.Values.frontend.settings | default dict) "tls-client-ca" }}
+{{- end }}
+
 {{/* The workers' StatefulSets, as YAML that maps each name to its zone. */}}
 {{- define "tercet.workerSets" -}}
 {{- range .Values.worker.zones | default (list "") }}

@@ -1,6 +1,7 @@
 {{- $name := include "tercet.name" . }}
 {{- $role := list . "frontend" }}
-{{- $scheme := empty .Values.tls.clientsSecret | ternary "HTTP" "HTTPS" }}
+{{- /* A probe cannot present a certificate, so a frontend answers it without TLS. Images up to 0.6.0 need HTTPS. */}}
+{{- $scheme := or (empty .Values.tls.clientsSecret) (include "tercet.clientCa" . | empty | not) | ternary "HTTP" "HTTPS" }}
 {{- $workers := list }}
 {{- range $set, $zone := include "tercet.workerSets" . | fromYaml }}
   {{- range until (int $.Values.worker.replicas) }}
@@ -41,10 +42,11 @@ spec:
         {{- with $archive.claim }}
         - {name: archive, persistentVolumeClaim: {claimName: {{ quote . }}}}
         {{- end }}
-        {{- if $location }}
-        # For `kubectl exec … tercet restore`.
-        - {name: tmp, emptyDir: {}}
+        {{- with .Values.tls.operatorSecret }}
+        - {name: operator-tls, secret: {secretName: {{ quote . }}}}
         {{- end }}
+        # For the snapshots of followers that cannot take a stream, and for `kubectl exec … tercet restore`.
+        - {name: tmp, emptyDir: {}}
       containers:
         - name: frontend
           {{- include "tercet.container" $role | nindent 10 }}
@@ -54,9 +56,10 @@ spec:
             {{- if $archive.claim }}
             - {name: archive, mountPath: /var/lib/tercet-archive}
             {{- end }}
-            {{- if $location }}
-            - {name: tmp, mountPath: /tmp}
+            {{- if .Values.tls.operatorSecret }}
+            - {name: operator-tls, mountPath: /etc/tercet/operator-tls, readOnly: true}
             {{- end }}
+            - {name: tmp, mountPath: /tmp}
           {{- with $archive.secret }}
           envFrom: [{secretRef: {name: {{ quote . }}}}]
           {{- end }}
@@ -80,6 +83,10 @@ spec:
             - {name: TERCET_RESP_ADVERTISE, value: $(POD).{{ include "tercet.domain" $role }}}
             # For `kubectl exec … tercet status`.
             - {name: TERCET_CACERT, value: /etc/tercet/tls/tls.crt}
+            {{- end }}
+            {{- if .Values.tls.operatorSecret }}
+            - {name: TERCET_CERT, value: /etc/tercet/operator-tls/tls.crt}
+            - {name: TERCET_KEY, value: /etc/tercet/operator-tls/tls.key}
             {{- end }}
             {{- with $location }}
             - {name: TERCET_ARCHIVE, value: {{ quote . }}}

@@ -26,6 +26,11 @@ spec:
       tlsConfig:
         serverName: {{ $name }}.{{ $.Release.Namespace }}.svc
         ca: {secret: {name: {{ quote . }}, key: ca.crt}}
+        {{- if include "tercet.clientCa" $ }}
+        {{- $operator := required "with tls-client-ca, Prometheus needs a certificate: set tls.operatorSecret" $.Values.tls.operatorSecret }}
+        cert: {secret: {name: {{ quote $operator }}, key: tls.crt}}
+        keySecret: {name: {{ quote $operator }}, key: tls.key}
+        {{- end }}
       {{- end }}
       {{- end }}
 {{- end }}
