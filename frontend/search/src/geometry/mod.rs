@@ -8,6 +8,7 @@ mod wkt;
 use std::sync::Arc;
 
 use tercet_commands::CommandError;
+use tercet_common::cache::allocated;
 
 use self::ring::{Parts, Ring};
 pub(crate) use self::vertex::Bounds;
@@ -62,7 +63,10 @@ impl Shape {
 
     pub(crate) fn heap_bytes(&self) -> usize {
         let Figure::Polygon(polygon) = &self.0 else { return 0 };
-        polygon.holes.iter().chain([&polygon.shell]).map(Ring::memory).sum()
+        let rings: usize = polygon.holes.iter().chain([&polygon.shell]).map(Ring::heap_bytes).sum();
+        allocated(2 * size_of::<usize>() + size_of::<Polygon>())
+            + allocated(polygon.holes.capacity() * size_of::<Ring>())
+            + rings
     }
 
     /// Returns whether this shape has the given relation to `other`. Both shapes must be on the same surface.

@@ -3,6 +3,8 @@
 
 use std::array::from_fn;
 
+use tercet_common::cache::allocated;
+
 use super::vertex::{Bounds, Vector, Vertex, cross, dot, volume};
 use super::{Surface, invalid};
 use crate::Result;
@@ -59,8 +61,8 @@ impl Ring {
         Ok(ring)
     }
 
-    pub(super) fn memory(&self) -> usize {
-        size_of::<Self>() + self.vertices.capacity() * size_of::<Vertex>()
+    pub(super) fn heap_bytes(&self) -> usize {
+        allocated(self.vertices.capacity() * size_of::<Vertex>())
     }
 
     fn edge(&self, at: usize) -> [Vertex; 2] {
