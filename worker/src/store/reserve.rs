@@ -2,8 +2,13 @@
 //!
 //! PostgreSQL needs space even to delete, so a reserve stays free. Deleting gives no space back to the file system:
 //! it makes room inside the tables. So once enough is deleted and vacuumed, the data may grow back to its old
-//! size, unless the free space shrinks meanwhile. A worker that starts does not know how much was deleted, so it
-//! tries whether there is such room, as long as half of the reserve is left.
+//! size, unless the free space shrinks meanwhile. Each such trial may cost a step of the reserve, so it needs
+//! evidence of room:
+//!
+//! - a tenth of the data has gone since the last vacuum;
+//! - the last trial has stored far more than it has cost;
+//! - the tables' files are over half empty when the shortage begins;
+//! - the worker has just started, so it cannot know what was deleted, and half of the reserve is left.
 //!
 //! Repairs stop at the reserve too. Copies and index builds stop half a reserve earlier, so that they never cost clients
 //! their writes.
@@ -17,18 +22,21 @@ const STEPS: u64 = 8;
 enum State {
     Unknown,
     Roomy,
-    /// The disk is short of space, so the data must not grow. `size` is the largest size that the data has had since
-    /// the shortage began.
+    /// The disk is short of space, so the data must not grow. If the tables are known to have room, `room_up_to` is the
+    /// size that the data may reach as soon as there is enough free space for a trial.
     Short {
-        size: u64,
+        room_up_to: Option<u64>,
     },
-    /// The data may grow into room that deletions have left, until it reaches `size` again or less than `free_min`
-    /// bytes are free.
+    /// The data may grow into room that deletions have left, until it reaches `size_max` or less than `free_min`
+    /// bytes are free. It had `size_before` when this trial began.
     Reusing {
-        size: u64,
+        size_before: u64,
+        size_max: Option<u64>,
         free_min: u64,
     },
 }
+
+const SHORT: State = State::Short { room_up_to: None };
 
 impl Disk {
     /// The bytes that stay free under this value of `disk-reserve-bytes`. A small disk keeps only a quarter.
@@ -41,16 +49,25 @@ impl Disk {
 pub struct Reserve {
     bytes_max: u64,
     state: State,
+    /// The data's size at the last measurement, or `None` if it has not been measured since the disk last had room.
+    size: Option<u64>,
+    /// The largest size that the tables are known to have held since the last vacuum. It is never below `size`.
+    peak: u64,
 }
 
 impl Reserve {
     /// Creates the tracker for a disk that has not been measured yet. `bytes_max` is the setting `disk-reserve-bytes`.
     pub fn new(bytes_max: u64) -> Self {
-        Self { bytes_max, state: State::Unknown }
+        Self { bytes_max, state: State::Unknown, size: None, peak: 0 }
     }
 
     pub(super) fn bytes(&self, disk: Disk) -> u64 {
         disk.reserve(self.bytes_max)
+    }
+
+    /// The free space that one trial of the tables' room may use up.
+    pub(super) fn step(&self, disk: Disk) -> u64 {
+        self.bytes(disk) / STEPS
     }
 
     /// The free space that copies and index builds leave.
@@ -86,41 +103,57 @@ impl Reserve {
 
     /// Takes a new measurement of the free space.
     pub fn see_disk(&mut self, disk: Disk) {
-        let (reserve, free) = (self.bytes(disk), disk.free_bytes);
+        let (reserve, step, free) = (self.bytes(disk), self.step(disk), disk.free_bytes);
+        let size = self.size.unwrap_or(0);
+        let trial = |size_max| State::Reusing { size_before: size, size_max, free_min: free - step };
         self.state = match self.state {
-            _ if free >= reserve + reserve / STEPS => State::Roomy,
-            State::Unknown | State::Roomy if free >= reserve => State::Roomy,
-            State::Unknown if free >= reserve / 2 => {
-                State::Reusing { size: u64::MAX, free_min: free - reserve / STEPS }
+            State::Short { room_up_to: size_max } | State::Reusing { size_max, .. }
+                if free >= reserve + step =>
+            {
+                // The room is still there when the disk runs short again.
+                (self.size, self.peak) = (None, self.peak.max(size_max.unwrap_or(0)));
+                State::Roomy
             }
-            State::Unknown | State::Roomy => State::Short { size: 0 },
-            State::Reusing { free_min, .. } if free < free_min => State::Short { size: 0 },
+            State::Unknown | State::Roomy if free >= reserve => State::Roomy,
+            State::Unknown if free >= reserve / 2 => trial(None),
+            State::Unknown | State::Roomy => SHORT,
+            State::Short { room_up_to: size_max @ Some(_) } if free >= 2 * step => trial(size_max),
+            // If most of the new data has found room, something else has taken the space, such as the journal.
+            State::Reusing { size_before, size_max, free_min } if free < free_min => {
+                State::Short { room_up_to: size_max.filter(|_| size > size_before + 2 * step) }
+            }
             state => state,
         };
     }
 
-    /// Records the data's present size, `now`, in bytes. Returns whether enough was deleted during a shortage for a
-    /// vacuum to end it: more than a tenth of the data, or more than the reserve.
-    pub(super) fn see_size(&mut self, now: u64, disk: Disk) -> bool {
-        let reserve = self.bytes(disk);
-        match &mut self.state {
-            State::Short { size } => {
-                *size = now.max(*size);
-                return *size - now > reserve.min(*size / 10) && disk.free_bytes >= 2 * (reserve / STEPS);
-            }
-            State::Reusing { size, .. } if now >= *size => self.state = State::Short { size: now },
-            State::Reusing { .. } | State::Roomy | State::Unknown => {}
+    /// Records the data's size in bytes, which includes deleted data until its rows are gone. `reusable` estimates the
+    /// room inside the tables. Returns whether a vacuum is due: more than a tenth of the data, or more than the reserve,
+    /// has gone since the last one.
+    pub(super) fn see_size(&mut self, size: u64, reusable: u64, disk: Disk) -> bool {
+        if !self.is_reached() {
+            return false;
         }
-        false
+        let is_first = self.size.replace(size).is_none();
+        let is_half_empty = is_first && reusable > size.max(self.step(disk));
+        self.peak = self.peak.max(if is_half_empty { size + reusable } else { size });
+        if matches!(self.state, State::Reusing { size_max: Some(size_max), .. } if size >= size_max) {
+            self.state = SHORT;
+        }
+        self.peak - size > self.bytes(disk).min(self.peak / 10)
     }
 
-    /// Ends a shortage, so that the data may grow into the room that deletions have left. Call it after the vacuum that
-    /// [`Self::see_size`] asked for.
+    /// Lets the data grow into the room that deletions have left. Call it after the vacuum that [`Self::see_size`] asked
+    /// for.
     pub(super) fn vacuumed(&mut self, disk: Disk) {
-        if let State::Short { size } = self.state {
-            let step = self.bytes(disk) / STEPS;
-            self.state = State::Reusing { size, free_min: disk.free_bytes.saturating_sub(step).max(step) };
+        let Some(size) = self.size else { return };
+        let peak = std::mem::replace(&mut self.peak, size);
+        match &mut self.state {
+            State::Short { room_up_to: limit } | State::Reusing { size_max: limit @ Some(_), .. } => {
+                *limit = Some(peak.max(limit.unwrap_or(0)));
+            }
+            State::Reusing { size_max: None, .. } | State::Roomy | State::Unknown => {}
         }
+        self.see_disk(disk);
     }
 }
 
@@ -130,14 +163,14 @@ mod tests {
 
     /// Whether the disk is short after each pair of free bytes and size.
     fn shortages(reserve: u64, looks: &[(u64, u64)]) -> Vec<bool> {
-        shortages_of(Reserve { bytes_max: reserve, state: State::Roomy }, looks)
+        shortages_of(Reserve { state: State::Roomy, ..Reserve::new(reserve) }, looks)
     }
 
     fn shortages_of(mut reserve: Reserve, looks: &[(u64, u64)]) -> Vec<bool> {
         let look = |&(free_bytes, size)| {
             let disk = Disk { free_bytes, total_bytes: 1_000 };
             reserve.see_disk(disk);
-            if reserve.see_size(size, disk) {
+            if reserve.see_size(size, 0, disk) {
                 reserve.vacuumed(disk);
             }
             reserve.is_short()
@@ -159,6 +192,36 @@ mod tests {
     }
 
     #[test]
+    fn deletions_count_whenever_they_reach_the_tables() {
+        // Writers use up the first trial before the rest of the deletion has arrived.
+        let looks = [(79, 500), (79, 440), (68, 445), (68, 20), (68, 300)];
+        assert_eq!(shortages(80, &looks), [true, false, true, false, false]);
+        // The rest arrives during the trial.
+        let looks = [(79, 500), (79, 440), (79, 20), (79, 499), (79, 500)];
+        assert_eq!(shortages(80, &looks), [true, false, false, false, true]);
+        // It arrives while too little is free, or the disk has room for a while.
+        assert_eq!(shortages(80, &[(19, 500), (19, 20), (40, 20)]), [true, true, false]);
+        assert_eq!(shortages(80, &[(79, 500), (79, 400), (95, 400), (79, 400)]), [true, false, false, false]);
+    }
+
+    #[test]
+    fn a_trial_that_has_found_room_is_repeated_but_never_takes_the_last_step() {
+        let looks = [(79, 500), (79, 20), (75, 100), (68, 110), (68, 110), (57, 120), (57, 120)];
+        assert_eq!(shortages(80, &looks), [true, false, false, true, false, true, true]);
+        let looks = [(25, 500), (25, 20), (20, 100), (14, 200), (14, 200)];
+        assert_eq!(shortages(80, &looks), [true, false, false, true, true]);
+    }
+
+    #[test]
+    fn half_empty_tables_get_one_trial_although_no_deletion_was_seen() {
+        let (mut reserve, disk) = (Reserve::new(80), Disk { free_bytes: 30, total_bytes: 1_000 });
+        reserve.see_disk(disk);
+        assert!(reserve.is_short() && reserve.see_size(100, 400, disk));
+        reserve.vacuumed(disk);
+        assert!(!reserve.is_short() && !reserve.see_size(100, 400, disk));
+    }
+
+    #[test]
     fn a_restarted_worker_finds_the_room_that_earlier_deletions_have_made() {
         assert_eq!(shortages_of(Reserve::new(80), &[(70, 0), (70, 500), (59, 510)]), [false, false, true]);
         assert_eq!(shortages_of(Reserve::new(80), &[(39, 0)]), [true]);
@@ -168,7 +231,7 @@ mod tests {
     fn copies_stop_above_the_reserve_and_repairs_at_it() {
         let room = |state, free_bytes, reusable| {
             let (mut reserve, disk) =
-                (Reserve { bytes_max: 80, state }, Disk { free_bytes, total_bytes: 1_000 });
+                (Reserve { state, ..Reserve::new(80) }, Disk { free_bytes, total_bytes: 1_000 });
             reserve.see_disk(disk);
             let Room { copy_bytes, repair_bytes } = reserve.room(disk, reusable);
             (copy_bytes, repair_bytes)
@@ -182,7 +245,10 @@ mod tests {
             "the tables were to have room, but the disk has filled"
         );
         assert_eq!(room(State::Roomy, 79, 300), (0, 0));
-        assert_eq!(room(State::Reusing { size: 500, free_min: 60 }, 70, 300), (250, 290));
+        assert_eq!(
+            room(State::Reusing { size_before: 200, size_max: Some(500), free_min: 60 }, 70, 300),
+            (250, 290)
+        );
     }
 
     #[test]

@@ -2,10 +2,11 @@
 //!
 //! Each round sweeps the keys that were written. Every few rounds also sweep the next stretch of all
 //! pages, which finds those that deletions, expiry, flushes and crashes have left. While the stretches are full of
-//! such garbage, every round has one, and they grow.
+//! such garbage, every round has one, and they grow. While full disks stop writes, every round has the largest one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
@@ -25,6 +26,8 @@ const PAUSE_MIN: Duration = Duration::from_secs(5);
 /// The pause after a round, as a multiple of the time spent on finding garbage. Deleting it does
 /// not count, because that must keep up with the writers.
 const PAUSE_FACTOR: u32 = 8;
+/// How often a pause beyond [`PAUSE_MIN`] checks whether full disks have stopped writes.
+const URGENCY_POLL: Duration = Duration::from_secs(1);
 const ROUNDS_PER_STRETCH: u64 = 4;
 /// The base size of a stretch, the part of all pages that one round searches for garbage. A stretch ends with the
 /// partition in which it reaches this many pages.
@@ -48,8 +51,16 @@ impl Cluster {
         let (mut next_stretch, mut pause) = (self.partitions.first, PAUSE_MIN);
         let mut doublings = 0;
         for round in 1.. {
-            sleep(pause).await;
+            // While disks are short, writers wait for the room of deleted values.
+            let (is_urgent, due) = (&self.hub.size_limit().are_disks_short, Instant::now() + pause);
+            sleep(PAUSE_MIN).await;
+            while Instant::now() < due && !is_urgent.load(Ordering::Relaxed) {
+                sleep(URGENCY_POLL).await;
+            }
             let began = Instant::now();
+            if is_urgent.load(Ordering::Relaxed) {
+                doublings = DOUBLINGS_MAX;
+            }
             let mut listed = self.list_written().await;
             let has_stretch = doublings > 0 || round % ROUNDS_PER_STRETCH == 0;
             if has_stretch {

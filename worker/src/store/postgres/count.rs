@@ -273,13 +273,12 @@ impl Recount {
     }
 }
 
-/// The size of the keys in the table, with those that are expired or flushed and not deleted yet.
-pub(super) async fn stored_bytes(session: &Session) -> Result<u64, StoreError> {
-    let sql = format!(
+/// Returns the query for the size of the keys in the table, with those that are expired or flushed and not deleted yet.
+pub(super) fn stored_bytes() -> String {
+    format!(
         "WITH changes AS (TABLE tercet.key_count_change) \
-         SELECT greatest(sum(bytes), 0)::bigint FROM (TABLE tercet.key_count UNION ALL {DELTAS}) AS c"
-    );
-    query(session, &sql, &[]).await?.first().map_or(Ok(0), |row| unsigned(row.get(0)))
+         SELECT greatest(sum(bytes), 0) FROM (TABLE tercet.key_count UNION ALL {DELTAS}) AS c"
+    )
 }
 
 /// Returns the number and the size in bytes of the keys that [`stored_bytes`] adds up, for each partition by its

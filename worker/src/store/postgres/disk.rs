@@ -4,53 +4,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::sys::statvfs::statvfs;
-use tokio::time::sleep;
 use tokio_postgres::Client;
 use tokio_postgres::config::Host;
 
 use super::super::{Disk, StoreError};
 use super::connect::{Target, within};
-use super::{Session, count, vacuum};
 
-/// How often the free space is read: in general, and while it is below [`NEAR`] times the reserve.
-const INTERVAL: Duration = Duration::from_secs(1);
+/// How often the free space is read while little is left.
 pub(super) const NEAR_INTERVAL: Duration = Duration::from_millis(50);
-const NEAR: u64 = 4;
-
-/// Keeps the [reserve](super::super::Reserve) informed until the session ends.
-pub(super) async fn guard_reserve(session: &Session) {
-    let Some(directory) = &session.data_directory else { return };
-    let watch_space = async {
-        loop {
-            let is_near = space(directory).is_some_and(|disk| {
-                session.monitor.with_reserve(|reserve| {
-                    reserve.see_disk(disk);
-                    disk.free_bytes / NEAR < reserve.bytes(disk)
-                })
-            });
-            sleep(if is_near { NEAR_INTERVAL } else { INTERVAL }).await;
-        }
-    };
-    let watch_size = async {
-        loop {
-            if session.monitor.with_reserve(|reserve| reserve.is_reached()) {
-                session.note("making room on the disk", make_room(session, directory).await);
-            }
-            sleep(INTERVAL).await;
-        }
-    };
-    tokio::join!(watch_space, watch_size);
-}
-
-async fn make_room(session: &Session, directory: &Path) -> Result<(), StoreError> {
-    let (size, Some(disk)) = (count::stored_bytes(session).await?, space(directory)) else { return Ok(()) };
-    if session.monitor.with_reserve(|reserve| reserve.see_size(size, disk)) {
-        vacuum::vacuum_all(session).await?;
-        let disk = space(directory).unwrap_or(disk);
-        session.monitor.with_reserve(|reserve| reserve.vacuumed(disk));
-    }
-    Ok(())
-}
 
 /// The server's data directory: from the settings, or from PostgreSQL if it is local (a Unix
 /// socket) and this role may ask.

@@ -4,9 +4,12 @@
 //! key counters, and all other rows from a sample of blocks.
 
 use tercet_common::PARTITIONS;
+use tokio_postgres::SimpleQueryMessage;
 
 use super::super::StoreError;
+use super::connect::within;
 use super::read::query;
+use super::vacuum::BULK_TIMEOUT;
 use super::{Session, count};
 
 /// The approximate bytes that a row and its index entries take beyond the size that `tercet.size_of` gives.
@@ -23,6 +26,14 @@ const FILES: &str = "SELECT pg_relation_size('tercet.entry'), pg_total_relation_
 const UNCOUNTED: &str = "SELECT count(*), coalesce(sum(160 + octet_length(key) \
        + coalesce(octet_length(value), 0) + coalesce(outer_len, 0)::float8), 0) \
      FROM tercet.entry TABLESAMPLE SYSTEM ($1::real) REPEATABLE (0) WHERE kind = 0 OR database >= 16384";
+
+/// The bytes of pages and pieces beyond the length that their keys count with. Most of them wait for their deletion.
+const UNUSED_PARTS: &str = "SELECT coalesce(sum(greatest(p.bytes - coalesce((SELECT outer_len FROM tercet.entry AS e \
+         WHERE e.partition = p.partition AND e.key_hash = p.key_hash AND e.kind > 0), 0), 0)), 0) \
+     FROM (SELECT partition, key_hash, sum(bytes) AS bytes FROM ( \
+         SELECT partition, key_hash, octet_length(data) AS bytes FROM tercet.piece \
+         UNION ALL SELECT partition, substr(key, 7, 16), octet_length(value) FROM tercet.entry \
+         WHERE database = 16388 AND kind <> 0) AS parts GROUP BY 1, 2) AS p";
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Footprint {
@@ -58,6 +69,26 @@ pub(super) async fn measure(session: &Session) -> Result<Footprint, StoreError> 
         sample.first().map_or((0, 0), |row| (row.get::<_, i64>(0) as u64, row.get::<_, f64>(1) as u64));
     let uncounted = (with_extra(sampled) as f64 / share) as u64;
     Ok(Footprint::new(&Vec::from_iter(counted.into_iter().map(with_extra)), uncounted, files as u64))
+}
+
+/// The size of the keys together with what their deletion leaves behind for a while: tombstones, pages and pieces. So it
+/// falls only when a vacuum can make room. The time that this takes grows with the number of pages.
+pub(super) async fn occupied_bytes(session: &Session) -> Result<u64, StoreError> {
+    let share = format!("least(1, {SAMPLE_BYTES}::float8 / greatest(pg_relation_size('tercet.entry'), 1))");
+    let sql = format!(
+        "SET LOCAL statement_timeout = 0; SELECT (({}) + ({UNUSED_PARTS}) + ( \
+           SELECT coalesce(sum(tercet.size_of(key, value, outer_len)), 0) / {share} \
+           FROM tercet.entry TABLESAMPLE SYSTEM (100 * {share}) REPEATABLE (0) WHERE kind = 0))::bigint",
+        count::stored_bytes()
+    );
+    let _repair = session.repairs.acquire().await;
+    let client = session.writers.get().await?;
+    let size = |answer: &SimpleQueryMessage| match answer {
+        SimpleQueryMessage::Row(row) => row.get(0)?.parse().ok(),
+        _ => None,
+    };
+    let answers = within(BULK_TIMEOUT, client.simple_query(&sql)).await?;
+    answers.iter().find_map(size).ok_or_else(|| StoreError::Failed("the data has no size".to_owned()))
 }
 
 #[cfg(test)]

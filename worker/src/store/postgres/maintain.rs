@@ -13,7 +13,7 @@ use super::super::ledger::JournalCheckpoint;
 use super::super::memo::Moment;
 use super::columns::{Ballots, signed, smallint, unsigned};
 use super::connect::within;
-use super::{Session, disk, footprint, monitor, prefixes, purge, redo, vacuum};
+use super::{Session, footprint, monitor, prefixes, purge, redo, shortage, vacuum};
 
 /// The number of commits after which a journal checkpoint is due. A restart replays at most about this many journal
 /// rows. It is not lower because a journal checkpoint writes to most partitions, and commits wait for a processor
@@ -89,7 +89,7 @@ pub(super) async fn run(session: Arc<Session>) {
         update_counts(&session),
         keep_vacuuming(&session),
         prefixes::follow_setting(&session),
-        disk::guard_reserve(&session),
+        shortage::guard_reserve(&session),
         keep_measuring(&session),
         monitor::watch_for_truncation(&session),
     );

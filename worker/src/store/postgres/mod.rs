@@ -54,6 +54,7 @@ mod redo;
 mod relog;
 mod server;
 mod set_aside;
+mod shortage;
 mod socket;
 #[cfg(test)]
 mod tests;

@@ -20,18 +20,21 @@ use super::{Session, checks, count, triggers};
 const LOCKED_MIN: Duration = Duration::from_secs(1);
 const SNAPSHOT_AGE_MIN: Duration = Duration::from_secs(60);
 
-/// The first columns of [`look`]: an unsafe setting; a lock that stops writes, also one that is only awaited; the
-/// oldest snapshot that holds back over 1,000 commits; the file of the rows.
-const FINDINGS: &str = "WITH sessions AS ( \
+/// The common table expressions `sessions` and `snapshots`. The second has each transaction id from which a vacuum must
+/// keep old rows, and who holds it.
+pub(super) const SNAPSHOTS: &str = "WITH sessions AS ( \
        SELECT pid, backend_xid, backend_xmin, format('backend %s of role %s (%s)', pid, usename, application_name) AS who \
        FROM pg_stat_activity WHERE coalesce(datname = current_database(), true) AND usename IS NOT NULL \
      ), snapshots (xid, who) AS ( \
        SELECT coalesce(backend_xmin, backend_xid), who FROM sessions \
-         WHERE pid NOT IN (SELECT pid FROM pg_stat_progress_vacuum) \
+         WHERE pid <> pg_backend_pid() AND pid NOT IN (SELECT pid FROM pg_stat_progress_vacuum) \
        UNION ALL SELECT xmin, 'the replication slot ' || slot_name FROM pg_replication_slots \
        UNION ALL SELECT transaction, 'the prepared transaction ' || gid FROM pg_prepared_xacts \
          WHERE database = current_database() \
-     ) SELECT \
+     )";
+/// The first columns of [`look`]: an unsafe setting; a lock that stops writes, also one that is only awaited; the
+/// oldest snapshot that holds back over 1,000 commits; the file of the rows.
+const FINDINGS: &str = "SELECT \
        (SELECT min(name) FROM unnest('{fsync, full_page_writes}'::text[]) AS name WHERE current_setting(name) <> 'on'), \
        (SELECT min(format('%s has locked tercet.%s', coalesce(s.who, 'a transaction'), c.relname)) \
         FROM pg_locks AS l JOIN pg_class AS c ON c.oid = l.relation LEFT JOIN sessions AS s USING (pid) \
@@ -45,7 +48,7 @@ const FINDINGS: &str = "WITH sessions AS ( \
 /// The query that goes with each test commit. It takes no lock on our tables, and needs no privilege.
 pub(super) fn look() -> String {
     format!(
-        "{FINDINGS}, coalesce(({}), CASE WHEN {} THEN 'the worker''s triggers are disabled or missing' \
+        "{SNAPSHOTS} {FINDINGS}, coalesce(({}), CASE WHEN {} THEN 'the worker''s triggers are disabled or missing' \
            WHEN NOT EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()) \
            THEN 'the connection no longer holds the worker''s lock' END)",
         checks::obstacle(),

@@ -7,7 +7,12 @@ use std::time::Duration;
 use super::super::StoreError;
 use super::Session;
 use super::connect::within;
+use super::monitor::SNAPSHOTS;
 use super::read::query;
+
+/// The time limit for a statement that takes time in proportion to the data.
+pub(super) const BULK_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
+const SNAPSHOT_POLL: Duration = Duration::from_millis(500);
 
 /// The query for the tables that are due for a vacuum. New rows count as well as dead ones, since a vacuum after the
 /// next checkpoint would have to log each of their pages again. Tables with large indexes take long and change slowly
@@ -31,11 +36,22 @@ pub(super) async fn vacuum(session: &Session) -> Result<(), StoreError> {
     Ok(())
 }
 
+/// Waits until no snapshot can see the rows that have been deleted so far, since a vacuum would have to keep those.
+pub(super) async fn await_older_snapshots(session: &Session) -> Result<(), StoreError> {
+    let next = query(session, "SELECT pg_snapshot_xmax(pg_current_snapshot())::xid::text", &[]).await?;
+    let next: Option<&str> = next.first().map(|row| row.get(0));
+    let older = format!("{SNAPSHOTS} SELECT FROM snapshots WHERE age(xid) > age($1::text::xid)");
+    while !query(session, &older, &[&next]).await?.is_empty() {
+        tokio::time::sleep(SNAPSHOT_POLL).await;
+    }
+    Ok(())
+}
+
 /// Makes the room of all deleted data reusable, however long that takes.
 pub(super) async fn vacuum_all(session: &Session) -> Result<(), StoreError> {
-    const TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
     // The connection does not go back to the pool with this setting.
     let client = deadpool_postgres::Client::take(session.writers.get().await?);
     within(session.timeout, client.batch_execute("SET statement_timeout = 0")).await?;
-    within(TIMEOUT, client.batch_execute("VACUUM (PARALLEL 0) tercet.entry, tercet.piece, tercet.redo")).await
+    within(BULK_TIMEOUT, client.batch_execute("VACUUM (PARALLEL 0) tercet.entry, tercet.piece, tercet.redo"))
+        .await
 }

@@ -2,8 +2,9 @@
 
 use super::super::bulk::Bulk;
 use super::super::error::statement_error;
-use super::super::{footprint, open, rebuild, vacuum};
+use super::super::{footprint, open, rebuild, shortage, vacuum};
 use super::*;
+use crate::store::Disk;
 
 #[tokio::test]
 async fn deleted_rows_count_as_room_and_not_as_data() {
@@ -24,6 +25,72 @@ async fn deleted_rows_count_as_room_and_not_as_data() {
     vacuum::vacuum_all(&session).await.unwrap();
     let (stored, reusable) = measure().await;
     assert!((1_500_000..2_600_000).contains(&stored) && reusable > 1_000_000, "{stored}, {reusable}");
+}
+
+/// A disk that is a little below the default reserve.
+const FULL_DISK: Disk = Disk { free_bytes: 1_000 << 20, total_bytes: 1 << 40 };
+
+/// Opens a store that does not watch a real disk, and tells it that its disk has filled.
+async fn on_full_disk(database: &str) -> PostgresStore {
+    let store = opened(database).await;
+    for free_bytes in [FULL_DISK.total_bytes, FULL_DISK.free_bytes] {
+        store.monitor.with_reserve(|reserve| reserve.see_disk(Disk { free_bytes, ..FULL_DISK }));
+    }
+    store
+}
+
+async fn stays_short(store: &PostgresStore) -> bool {
+    shortage::make_room(&store.session().unwrap(), || Some(FULL_DISK)).await.unwrap();
+    store.usage().is_short_of_disk
+}
+
+#[tokio::test]
+async fn a_shortage_ends_once_the_pages_pieces_and_tombstones_of_deleted_keys_are_gone() {
+    const LARGE: &str = "UPDATE tercet.entry SET outer_len = 20000";
+    const PAGES: &str = "INSERT INTO tercet.entry (partition, key_hash, key, database, epoch, n, incarnation, seq, clock, kind, value) \
+         SELECT partition, decode(md5(key), 'hex'), 'prefix' || key_hash, 16388, epoch, n, incarnation, seq, clock, 1, \
+           repeat('v', 20000)::bytea FROM tercet.entry";
+    const PIECES: &str = "INSERT INTO tercet.piece (partition, key_hash, body, nth, data) \
+         SELECT partition, key_hash, key_hash, 0, repeat('v', 20000)::bytea FROM tercet.entry";
+    for (enlarge, collect) in [
+        (format!("{LARGE}; {PAGES}"), "DELETE FROM tercet.entry WHERE database = 16388"),
+        (format!("{LARGE}; {PIECES}"), "DELETE FROM tercet.piece"),
+        (String::new(), "DELETE FROM tercet.entry"),
+    ] {
+        let (database, admin) = database().await;
+        let store = on_full_disk(&database).await;
+        let rows = || (0..100).map(|n| row(&n.to_string(), 1, "v"));
+        assert!(matches!(store.commit(batch(rows())).await, CommitOutcome::Committed { .. }));
+        until("the rows are in the table", async || count(&admin, "entry").await == 100).await;
+        admin.batch_execute(&enlarge).await.unwrap();
+        assert!(stays_short(&store).await);
+
+        let delete = "UPDATE tercet.entry SET kind = 0, value = NULL, outer_len = NULL WHERE database = 0";
+        admin.batch_execute(delete).await.unwrap();
+        assert!(stays_short(&store).await, "there is no room before `{collect}`");
+        admin.batch_execute(collect).await.unwrap();
+        assert!(!stays_short(&store).await, "there is room after `{collect}`");
+    }
+}
+
+#[tokio::test]
+async fn a_shortage_ends_when_the_snapshot_that_has_blocked_its_vacuum_ends() {
+    let (database, admin) = database().await;
+    let (store, reader) = (on_full_disk(&database).await, connect(&database).await);
+    put(&store, row("k", 1, "v")).await;
+    until("the row is in the table", async || count(&admin, "entry").await == 1).await;
+    assert!(stays_short(&store).await);
+    reader.batch_execute("BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE tercet.entry").await.unwrap();
+    admin.batch_execute("DELETE FROM tercet.entry").await.unwrap();
+
+    let end_snapshot = async {
+        let polls = "SELECT FROM pg_stat_activity WHERE datname = current_database() AND state = 'idle' \
+             AND query LIKE '%FROM snapshots WHERE age(xid) > age(%'";
+        until("the worker waits", async || !admin.query(polls, &[]).await.unwrap().is_empty()).await;
+        assert!(store.usage().is_short_of_disk);
+        reader.batch_execute("COMMIT").await.unwrap();
+    };
+    assert!(!join(stays_short(&store), end_snapshot).await.0);
 }
 
 #[tokio::test]
