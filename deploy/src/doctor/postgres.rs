@@ -59,12 +59,14 @@ fn judge(report: &mut Report, subject: &str, found: &Inspection, memory: Option<
     }
     let needed = connections + number("superuser_reserved_connections") + number("reserved_connections");
     if number("max_connections") < needed {
-        let advice = format!("ALTER SYSTEM SET max_connections = {needed}, and restart PostgreSQL");
+        let advice = format!(
+            "ALTER SYSTEM SET max_connections = {needed}, or change PostgreSQL's command line if that sets it; then restart PostgreSQL"
+        );
         report.problem(subject, "max_connections is too low for `readers` and `writers`", &advice);
     }
     // Autovacuum chooses its tables by the counts.
     for name in ["autovacuum", "track_counts"].into_iter().filter(|name| setting(name) == "off") {
-        let advice = format!("ALTER SYSTEM SET {name} = on");
+        let advice = format!("ALTER SYSTEM SET {name} = on, and reload PostgreSQL");
         report.problem(subject, format!("{name} is off, so tables grow without end"), &advice);
     }
     // A server whose disk the worker cannot see is probably on another machine, whose memory is unknown.

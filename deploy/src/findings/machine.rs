@@ -43,7 +43,7 @@ pub(crate) fn disk(report: &mut Report, subject: &str, free_bytes: u64) {
         FREE_BYTES_MIN..FREE_BYTES_LOW => Level::Warning,
         _ => Level::Ok,
     };
-    let advice = "grow the disk or add a worker: PostgreSQL stops when its disk is full";
+    let advice = "enlarge the disk: PostgreSQL stops when its disk is full";
     report.add(level, subject, format!("{} of disk are free", HumanBytes(free_bytes)), advice);
 }
 

@@ -77,9 +77,8 @@ impl Keyspace<'_> {
             .scope
             .draft()
             .change_databases(&[databases], async |held| held.flush(databases, KEYS_MAX).await);
-        let too_many = || {
-            CommandError::text("ERR too many keys to flush in a transaction; lower the setting `databases`")
-        };
+        let too_many =
+            || CommandError::text("ERR too many keys to flush in a transaction; send the flush by itself");
         let keys = left.ok_or(Halt::NeedsThread)??.ok_or_else(too_many)?;
         // Unlike DEL, this causes no keyspace events.
         let mut delete = Call::new(keys.into_iter().map(KeyUse::overwrite), |view| {

@@ -1,4 +1,5 @@
-//! How bad each condition is, and what to do first. `deploy/prometheus/RUNBOOK.md` has the long form.
+//! How bad each condition is, and what to do first. `deploy/prometheus/RUNBOOK.md` has the long form,
+//! and `docs/remedies.md` names the test of each remedy.
 
 use tercet_common::symptom::Name;
 
@@ -20,15 +21,19 @@ pub(super) fn of(name: Name) -> (Severity, &'static str) {
             (Critical, "look for another condition; BUSY alone means overload or a long script")
         }
         Name::MaxmemoryReached => {
-            (Critical, "delete keys, raise `maxmemory`, or choose a `maxmemory-policy` that evicts")
+            (Critical, "delete keys, or use CONFIG SET to raise `maxmemory` or to choose an `allkeys` policy")
         }
         Name::GrowthRefused => (Critical, "enlarge the disks, or delete a tenth of the data"),
-        Name::TooManyClients => {
-            (Critical, "find the client that leaks connections with CLIENT LIST, or raise the limit")
-        }
+        Name::TooManyClients => (
+            Critical,
+            "find the client that leaks connections with CLIENT LIST and stop it, or raise the limit",
+        ),
         Name::FrontendCutOff => (Critical, "check this machine's network, its MTU and its certificates"),
-        Name::FrontendDown => (Warning, "start it, or take it out of the workers' setting `frontends`"),
-        Name::SharedAddress => (Problem, "give each its own `resp-advertise`"),
+        Name::FrontendDown => (
+            Warning,
+            "start it, or take it out of the workers' setting `frontends` and restart them one by one",
+        ),
+        Name::SharedAddress => (Problem, "give each its own `resp-advertise`, and restart them one by one"),
         Name::SettingsDiffer => (Warning, "give all frontends the same value, and restart those that change"),
         Name::ProtectionLost => {
             (Warning, "if that is not intended, correct it at every frontend; the warning ends after a day")
@@ -41,14 +46,18 @@ pub(super) fn of(name: Name) -> (Severity, &'static str) {
         Name::WorkerNotVoting => {
             (Warning, "keep all other workers running, so that they can verify or refill it")
         }
-        Name::WorkerRefused => (Problem, "stop that process"),
+        Name::WorkerRefused => {
+            (Problem, "stop that process, unless it has the data that you want: the runbook has each cause")
+        }
         Name::DatabaseFailing => (Problem, "read its PostgreSQL's log, and stop no other worker"),
         Name::TableLocked => (Problem, "wait for that session or end it, and stop no other worker"),
         Name::DurabilityOff => {
             (Critical, "turn the setting on, reload PostgreSQL, and run `sync` on its machine")
         }
         Name::SlowCommits => (Warning, "check the load on its disk"),
-        Name::DiskFilling => (Warning, "enlarge the disk, or add a worker"),
+        Name::DiskFilling => {
+            (Warning, "enlarge the disk; deleting data or adding a worker only stops it from filling further")
+        }
         Name::DiskNearlyFull => {
             (Problem, "enlarge the disk, or delete data: PostgreSQL stops when it is full")
         }
@@ -60,16 +69,22 @@ pub(super) fn of(name: Name) -> (Severity, &'static str) {
         Name::VacuumBlocked => {
             (Warning, "end that transaction or drop that slot, since the tables grow meanwhile")
         }
-        Name::UnderReplicated => (Warning, "bring missing workers back, and stop no other one"),
+        Name::UnderReplicated => {
+            (Warning, "bring missing workers back, a lost one with an empty database, and stop no other one")
+        }
         Name::DamagedKeys => {
             (Critical, "save the stored bytes as the runbook says, then DEL or SET each key")
         }
         Name::DamageBlocksKeys => (Critical, "bring missing workers back with their data"),
-        Name::DamageUnrepaired => (Problem, "keep all workers running, so that they can repair it"),
+        Name::DamageUnrepaired => (
+            Problem,
+            "bring missing workers back; if none is missing, SET or DEL the damaged keys and run `tercet scrub`",
+        ),
         Name::DamageFound => (Warning, "check its disk and memory, and run `tercet scrub`"),
-        Name::SearchImpaired => {
-            (Critical, "raise `search-memory-bytes`, drop an index, or delete the damaged key")
-        }
+        Name::SearchImpaired => (
+            Critical,
+            "drop an index, delete the damaged key, or raise `search-memory-bytes` if the frontends have the memory",
+        ),
         Name::ArchiveBehind => {
             (Problem, "run `tercet doctor frontend` with its settings; clients are not affected")
         }
