@@ -14,7 +14,7 @@ async fn run(cluster: &Cluster, line: &str) -> (bool, String) {
 
 #[tokio::test]
 #[ignore = "slow: starts a cluster twice, and drains a worker"]
-async fn a_local_cluster_tells_what_to_do_and_what_it_has_lost() {
+async fn long_a_local_cluster_tells_what_to_do_and_what_it_has_lost() {
     let (_turn, dir) = (turn().await, directory());
     let cluster = Cluster::launch(dir.path(), &[], &[("TERCET_MAXMEMORY", "1GiB")]).await;
     assert_eq!(cluster.client().await.command("SET k v").await, Reply::ok());
@@ -28,6 +28,7 @@ async fn a_local_cluster_tells_what_to_do_and_what_it_has_lost() {
         assert!(text.contains("node start w4 --data-dir"), "{text}");
     }
     cluster.node("start", "w4").await;
+    cluster.wait_until_whole().await;
     let mut status = command(&["status", "--data-dir", dir.path().to_str().unwrap()]);
     let output = status.env("TERCET_REST", "127.0.0.1:1").output().unwrap();
     assert!(output.status.success(), "the flag beats the variable: {output:?}");

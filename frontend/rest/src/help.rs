@@ -58,6 +58,9 @@ fn text(text: impl IntoResponse) -> Response {
     params(("key" = Option<String>, Query, description = "The key whose copies the page shows"), path::Selection),
     responses((status = 200, description = "The page", content(("text/html"), ("text/plain")))))]
 pub(super) async fn index(caller: Caller, target: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+    // Malformed parameters are refused whichever answer the client asks for.
+    path::database_of(&target, caller.app.coordinator.databases())?;
+    path::parameter(&target, "key")?;
     let page = match accepts(&headers, "text/html") {
         true => page::status::serve(&caller, &target).await?,
         false => text(INDEX.replace("http://127.0.0.1:8080", &page::docs::base_url(&caller, &headers))),
@@ -107,7 +110,6 @@ struct ReadyQuery {
 #[derive(Deserialize, ToSchema, PartialEq)]
 #[serde(rename_all = "lowercase")]
 enum Scope {
-    #[serde(alias = "")]
     Cluster,
     Frontend,
 }
