@@ -76,6 +76,10 @@ mutants! {
     OrphansNotEnded => "orphans-not-ended",
     /// A put at or below the GC threshold comes in, although the key has no row.
     NoFloorCheck => "no-floor-check",
+    /// Tombstones are collected while a replica is known to lack writes of their partition.
+    CollectWhileBehind => "collect-while-behind",
+    /// A frontend goes by its own clock, although it or another frontend has used a later time.
+    TimeGoesBack => "time-goes-back",
     /// Tombstones are deleted without waiting for puts accepted before.
     CollectWithoutBarrier => "collect-without-barrier",
     /// Tombstones are collected that one replica lacks.

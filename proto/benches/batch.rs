@@ -33,7 +33,7 @@ fn puts(len: usize) -> Vec<ReplicaRequest> {
 fn to_wire(puts: Vec<ReplicaRequest>) -> v1::RequestBatch {
     v1::RequestBatch {
         requests: (0..).zip(puts).map(|(id, put)| request_to_wire(id, put)).collect(),
-        traces: Vec::new(),
+        ..Default::default()
     }
 }
 

@@ -1,9 +1,10 @@
-//! gRPC metadata that says which cluster, and which uuid and boot of a worker, a call is meant for.
+//! gRPC metadata that says which cluster, and which uuid and boot of a worker, a call is meant for, and by which time
+//! its frontend goes.
 //!
 //! A restarted worker may have lost data, and its replies must not be mistaken for those of the
 //! boot that was allowed to vote. So it refuses calls meant for another boot.
 
-use tercet_common::{ClusterIdentity, Secret};
+use tercet_common::{ClusterIdentity, Secret, UnixMillis};
 use tonic::Status;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 
@@ -12,6 +13,7 @@ const WORKER_UUID: &str = "tercet-worker-uuid";
 const BOOT_GENERATION: &str = "tercet-boot-generation";
 const CLUSTER_IDENTITY: &str = "tercet-cluster-identity";
 const CLONE: &str = "tercet-clone";
+const FRONTEND_TIME: &str = "tercet-frontend-time";
 
 /// Adds to a call's metadata the uuid and boot generation of the worker that it is meant for.
 pub fn name_life(metadata: &mut MetadataMap, worker_uuid: &str, boot_generation: u64) {
@@ -50,6 +52,16 @@ pub fn check_cluster(metadata: &MetadataMap, own: Option<ClusterIdentity>) -> Re
         }
         _ => Ok(()),
     }
+}
+
+/// Adds an active frontend's present time to a call, so that the worker can pass it on to that frontend's successor.
+pub fn state_time(metadata: &mut MetadataMap, time: UnixMillis) {
+    metadata.insert(FRONTEND_TIME, time.0.into());
+}
+
+/// Returns the time that [`state_time`] has added to a call, if any.
+pub fn stated_time(metadata: &MetadataMap) -> Option<UnixMillis> {
+    metadata.get(FRONTEND_TIME)?.to_str().ok()?.parse().ok().map(UnixMillis)
 }
 
 /// Builds the status that refuses a heartbeat as coming from a clone. It tells the worker to serve nobody for as long

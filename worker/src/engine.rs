@@ -112,6 +112,9 @@ pub struct Engine {
     /// Whether a frontend has found that this worker runs on a clone of another worker's disk. The worker then refuses
     /// calls.
     pub(crate) is_clone: AtomicBool,
+    /// The latest time that a frontend has stated. The worker only passes it on, so that no other frontend goes by an
+    /// earlier one.
+    pub(crate) frontend_time: tercet_common::time::Floor,
     confirmation: Mutex<Option<leftovers::Confirmation>>,
     health: health::Health,
     metrics: EngineMetrics,
@@ -157,6 +160,7 @@ impl Engine {
             cluster_identity: Mutex::new(None),
             stores_identity: AtomicBool::new(false),
             is_clone: AtomicBool::new(false),
+            frontend_time: Default::default(),
             confirmation: Mutex::new(None),
             health: health::Health::default(),
             metrics: EngineMetrics::new(),

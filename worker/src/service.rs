@@ -52,10 +52,14 @@ impl Service {
         Self { engine, scans: Semaphore::new(SCANS_MAX), stop }
     }
 
-    /// Checks that the caller is of this worker's cluster.
+    /// Checks that the caller is of this worker's cluster, and then notes the time that it states.
     fn check_caller(&self, metadata: &MetadataMap) -> Result<(), Status> {
         self.check_reader(metadata)?;
-        life::check_cluster(metadata, self.engine.cluster_identity())
+        life::check_cluster(metadata, self.engine.cluster_identity())?;
+        if let Some(time) = life::stated_time(metadata) {
+            self.engine.frontend_time.note(time, None);
+        }
+        Ok(())
     }
 
     /// Checks that the caller may ask which cluster this worker belongs to.
@@ -254,8 +258,11 @@ struct Sender {
 impl Sender {
     fn poll_next(&self, cx: &mut Context<'_>) -> Poll<Option<v1::ReplyBatch>> {
         let Registration { engine, replies, .. } = &self.registration;
-        let batch =
-            |replies| v1::ReplyBatch { replies, journal_seq: engine.journal_seq_in(self.boot_generation) };
+        let batch = |replies| v1::ReplyBatch {
+            replies,
+            journal_seq: engine.journal_seq_in(self.boot_generation),
+            frontend_time_ms: engine.frontend_time.reading().unwrap_or_default().0,
+        };
         replies.poll_batch(cx).map(|replies| replies.map(batch))
     }
 }
@@ -303,6 +310,11 @@ impl Receiver {
     }
 
     fn take(&self, batch: v1::RequestBatch) {
+        if batch.frontend_time_ms > 0 {
+            self.engine
+                .frontend_time
+                .note(UnixMillis(batch.frontend_time_ms), batch.frontend_time_limit_ms.map(UnixMillis));
+        }
         let arrived_us = self.engine.now_us();
         let accepted = self.replies.expect(batch.requests.len());
         let mut arrivals = Vec::with_capacity(accepted);

@@ -96,7 +96,7 @@ impl Exchange {
     /// Sends one batch, with ids from 0.
     async fn send(&self, requests: impl IntoIterator<Item = ReplicaRequest>) {
         let requests = requests.into_iter().zip(0..).map(|(r, id)| request_to_wire(id, r)).collect();
-        self.requests.send(v1::RequestBatch { requests, traces: Vec::new() }).await.unwrap();
+        self.requests.send(v1::RequestBatch { requests, ..Default::default() }).await.unwrap();
     }
 
     /// The next `n` answers, sorted by id.

@@ -24,8 +24,8 @@ use tercet_common::breaker::{Breaker, BreakerConfig, BreakerState, FailureKind};
 use tercet_common::symptom::WithCauses;
 use tercet_common::sync::HighWaterMark;
 use tercet_common::{
-    ClusterIdentity, Database, Epoch, Key, Refusal, ReplicaReply, ReplicaRequest, WorkerId, WorkerIx,
-    metrics as m,
+    ClusterIdentity, Database, Epoch, Key, Refusal, ReplicaReply, ReplicaRequest, UnixMillis, WorkerId,
+    WorkerIx, metrics as m, time,
 };
 use tercet_config::Secret;
 use tercet_proto::echo;
@@ -269,9 +269,11 @@ impl Link {
         *self.cluster.lock() = identity;
     }
 
-    /// Puts the cluster's secret and identity on a request.
+    /// Puts the cluster's secret and identity, and this frontend's time, on a request.
     pub fn authorize<T>(&self, message: T) -> tonic::Request<T> {
-        life::authorize(message, self.secret.as_ref(), *self.cluster.lock())
+        let mut request = life::authorize(message, self.secret.as_ref(), *self.cluster.lock());
+        life::state_time(request.metadata_mut(), UnixMillis::now());
+        request
     }
 
     /// Updates the metrics that show whether this worker is connected, and the state of its circuit breaker.
@@ -441,7 +443,12 @@ impl Link {
             traced.map(to_wire).collect::<Vec<_>>()
         });
         let requests = batch.into_iter().map(|(id, request)| convert::request_to_wire(id, request));
-        RequestBatch { requests: requests.collect(), traces }
+        RequestBatch {
+            requests: requests.collect(),
+            traces,
+            frontend_time_ms: UnixMillis::now().0,
+            frontend_time_limit_ms: time::floor_limit().map(|limit| limit.0),
+        }
     }
 
     async fn receive(
@@ -453,6 +460,7 @@ impl Link {
         while let Some(batch) = stream.message().await? {
             self.silent.store(false, Ordering::Relaxed);
             self.journal_seq.fetch_max(batch.journal_seq, Ordering::Relaxed);
+            time::advance_to(UnixMillis(batch.frontend_time_ms));
             if batch.replies.is_empty() {
                 events.keepalive(self.worker);
                 continue;

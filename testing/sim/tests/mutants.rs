@@ -149,6 +149,8 @@ const DIRECTED: &[Mutant] = &[
     Mutant::WritePastArchive,
     Mutant::ArchiveBeforeLog,
     Mutant::ArchiveGapUnmarked,
+    Mutant::CollectWhileBehind,
+    Mutant::TimeGoesBack,
     Mutant::CopyPastLease,
     Mutant::LeaseWhileJoint,
     Mutant::LeaseForgotten,

@@ -101,6 +101,8 @@ pub(crate) struct WrongClock {
     pub(crate) machine: usize,
     pub(crate) is_wrong_at_founding: bool,
     pub(crate) comes_with_restart: bool,
+    /// Whether the clock is wrong by so little that it is believed.
+    pub(crate) is_slight: bool,
 }
 
 /// The numbers and kinds of clients that a scenario has.
@@ -161,6 +163,7 @@ impl Scenario {
                 machine: if chance(0.7) { within(0..frontends) } else { frontends + within(0..workers) },
                 is_wrong_at_founding: chance(0.2),
                 comes_with_restart: chance(0.3),
+                is_slight: chance(0.4),
             },
             lists_foreign_frontend: faults.contains(&Fault::ForeignFrontend) && chance(0.7),
             latency_units_max: pick(&[1, 2, 8]),
@@ -204,6 +207,16 @@ impl Scenario {
 
     pub(crate) fn has(&self, fault: Fault) -> bool {
         self.faults.contains(&fault)
+    }
+
+    /// Whether the cluster's time never goes back. With a wrong clock it may: if that is far off, if several workers
+    /// forget the time in a restart, or if it jumps while its frontend answers under a read lease.
+    pub(crate) fn has_steady_time(&self) -> bool {
+        let restarts = [Fault::FullRestart, Fault::Crash, Fault::PowerLoss, Fault::Sigterm];
+        !self.has(Fault::ClockStep)
+            || self.wrong_clock.is_slight
+                && !restarts.into_iter().any(|fault| self.has(fault))
+                && self.read_leases.iter().all(Duration::is_zero)
     }
 
     pub(crate) fn has_foreigners(&self) -> bool {

@@ -7,7 +7,7 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use futures_util::{FutureExt, TryFutureExt};
-use tercet_common::time::Reference;
+use tercet_common::time::{FLOOR, Floor, Reference};
 use tercet_config::Config;
 use tercet_worker::Config as WorkerConfig;
 use tokio_util::sync::CancellationToken;
@@ -88,9 +88,10 @@ struct Machine {
     /// packet.
     silent_host: Option<usize>,
     clock_error_millis: i64,
-    /// The reference time of the machine's process, saved between its steps. The product keeps it in a static, which
-    /// all simulated processes would otherwise share.
+    /// The reference time of the machine's process, saved between its steps like `time_floor`. The product keeps both
+    /// in statics, which all simulated processes would otherwise share.
     reference_time: Reference,
+    time_floor: Floor,
 }
 
 impl Machine {
@@ -127,6 +128,7 @@ impl World {
             silent_host: None,
             clock_error_millis: 0,
             reference_time: Reference::NONE,
+            time_floor: Floor::new(),
         };
         let machines = (0..scenario.machines()).map(machine).collect();
         Self { network: Network::new(scenario.hosts(), scenario.latency_units_max), machines, run }
@@ -168,9 +170,13 @@ impl World {
     }
 
     fn step(&mut self, machine: usize) {
-        let Machine { process: Some(process), reference_time, .. } = self.enter(machine) else { return };
+        let Machine { process: Some(process), reference_time, time_floor, .. } = self.enter(machine) else {
+            return;
+        };
         reference_time.install();
+        FLOOR.swap(time_floor);
         process.step();
+        FLOOR.swap(time_floor);
         *reference_time = Reference::NONE.install();
         if process.has_exited() && machine != self.run.scenario.client_machine() {
             note!("the process exits");
@@ -181,6 +187,7 @@ impl World {
     fn end_process(&mut self, number: usize) {
         let machine = self.enter(number);
         (machine.process, machine.is_paused, machine.reference_time) = (None, false, Reference::NONE);
+        machine.time_floor = Floor::new();
         // Tasks that refer to each other may have kept the store.
         if let Some(Program::Worker(_, disk)) = &machine.program {
             disk.memory.lose();

@@ -64,6 +64,12 @@ fn the_mutant_mirror_as_is_is_caught() {
 }
 
 #[test]
+#[ignore = "takes minutes: a long test with a command of its own, see docs/testing.md"]
+fn long_the_mutant_time_goes_back_is_caught() {
+    assert_is_noticed("time-goes-back", &["--only", "failover,clock-step"]);
+}
+
+#[test]
 #[cfg_attr(not(debug_assertions), ignore = "optimized builds have no trace events")]
 fn pipelines_are_squashed() {
     let (trace, _) = simulate(&["--trace", "5", "--without-faults", "--log", "tercet_runner=trace"]);

@@ -64,11 +64,39 @@ async fn malformed_requests_are_refused_one_by_one() {
     let sound = request_to_wire(2, put("a", 1));
     stream
         .requests
-        .send(v1::RequestBatch { requests: vec![broken, no_partition, sound], traces: Vec::new() })
+        .send(v1::RequestBatch { requests: vec![broken, no_partition, sound], ..Default::default() })
         .await
         .unwrap();
     let invalid = refused(Refusal::Invalid);
     assert_eq!(stream.receive(3).await, [invalid.clone(), invalid, ReplicaReply::Stored]);
+    worker.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn each_frontend_hears_the_latest_time_that_any_has_stated() {
+    const NOON: i64 = 1_800_000_000_000;
+    let (store, _) = ScriptedStore::new();
+    let worker = start(&store).await;
+    let heard_after_stating = async |frontend_time_ms: i64| {
+        let mut stream = Exchange::open(&worker).await;
+        let requests = vec![v1::Request { id: 0, op: None }];
+        let frontend_time_limit_ms = Some(frontend_time_ms + 3_600_000);
+        let batch =
+            v1::RequestBatch { requests, traces: Vec::new(), frontend_time_ms, frontend_time_limit_ms };
+        stream.requests.send(batch).await.unwrap();
+        stream.replies.next().await.unwrap().unwrap().frontend_time_ms
+    };
+    assert_eq!(heard_after_stating(0).await, 0, "an earlier release states no time");
+    assert!(heard_after_stating(NOON).await >= NOON);
+    assert!(heard_after_stating(NOON - 4_000).await >= NOON);
+    assert!(heard_after_stating(0).await >= NOON);
+
+    // Listings and counts are calls of their own.
+    let mut call = to_life(&worker, v1::RecallRequest::default());
+    life::state_time(call.metadata_mut(), tercet_common::UnixMillis(NOON + 7_200_000));
+    _ = client(&worker).await.recall(call).await;
+    assert!(heard_after_stating(0).await >= NOON + 7_200_000);
+    assert!(heard_after_stating(NOON).await < NOON + 3_600_000, "a time above the limit is forgotten");
     worker.stop().await.unwrap();
 }
 

@@ -122,6 +122,10 @@ impl Site {
                 place: place.filter(|_| before.moment.is_some_and(|moment| moment.demotion == token)),
             }),
         };
+        // What has expired at the source stays expired here, even if this site's clocks are behind.
+        if let Some(moment) = before.moment {
+            tercet_common::time::advance_to(UnixMillis(moment.time_ms));
+        }
         transaction.set_role(Role::Primary).await?;
         let progress =
             FollowerProgress { cursor: new_cursor(), former_source, ..FollowerProgress::default() };

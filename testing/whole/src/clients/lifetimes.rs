@@ -1,6 +1,6 @@
 //! Checks that keys and hash fields expire when they should. A client writes each of them once, without an expiry, for
-//! an hour, or for a moment. No client deletes them, so each must live as long as its time to live says. The client's
-//! own clock is always right.
+//! an hour, or for a moment. No client deletes them, so each must live as long as its time to live says, and must not
+//! come back once it was found expired. The client's own clock is always right.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -27,6 +27,8 @@ const TOLERANCE_MILLIS: i64 = 10_000;
 /// The reply of PEXPIRETIME for a key that does not exist. [`ENDLESS`] is that for a key without an expiry.
 const ABSENT: i64 = -2;
 const ENDLESS: i64 = -1;
+/// The number of the latest short-lived keys and fields that are read again after each write.
+const RECENT_ITEMS: usize = 3;
 
 /// A key or a field whose write was acknowledged.
 #[derive(Clone)]
@@ -36,6 +38,8 @@ struct Item {
     /// The range of Unix milliseconds in which the key or field may expire, or `None` if it has no expiry.
     end: Option<RangeInclusive<i64>>,
     is_short_lived: bool,
+    /// Whether a read has found the key or field expired.
+    was_gone: Arc<AtomicBool>,
 }
 
 /// The keys and hash fields whose lifetimes are checked.
@@ -113,20 +117,26 @@ impl Lifetimes {
             field: is_field.then_some(number),
             end: life_millis.map(end),
             is_short_lived: life_millis.is_some_and(|life| life < HOUR_MILLIS),
+            was_gone: Arc::default(),
         });
         Ok(())
     }
 }
 
 impl Item {
-    /// Returns whether this key or hash field exists in the cluster. Reports a violation if it has gone early, or is to
-    /// expire at the wrong time.
+    /// Returns whether this key or hash field exists in the cluster. Reports a violation if it has gone early, has
+    /// come back, or is to expire at the wrong time.
     async fn exists(&self, run: &Arc<Run>) -> Result<bool, String> {
         let command = match self.field {
             Some(field) => format!("HPEXPIRETIME {} FIELDS 1 {field}", self.key),
             None => format!("PEXPIRETIME {}", self.key),
         };
+        let was_gone = self.was_gone.load(Ordering::Relaxed);
         let time = *call(run, command).await?.first().ok_or("the reply has no time")?;
+        self.was_gone.fetch_or(time == ABSENT, Ordering::Relaxed);
+        if was_gone && time != ABSENT && run.scenario.has_steady_time() {
+            run.report(Violation::Lifetime, format!("{self} has come back at {:.4?}", clock::now()));
+        }
         let expected = self.end.clone().unwrap_or(ENDLESS..=ENDLESS);
         if time == ABSENT && !self.is_short_lived && !run.lifetimes.is_checked.load(Ordering::Relaxed) {
             run.report(Violation::Lifetime, format!("{self} is gone at {:.4?}", clock::now()));
@@ -168,8 +178,10 @@ pub(super) async fn work(run: Arc<Run>) {
         let write_and_read = async move {
             let life = pick(&[None, Some(HOUR_MILLIS), Some(HOUR_MILLIS), Some(within(50..500))]);
             shared.lifetimes.write(&shared, chance(0.5), life).await?;
-            let item = pick(&shared.lifetimes.items.lock());
-            item.exists(&shared).await
+            let items = shared.lifetimes.items.lock().clone();
+            // A step of the time would bring back what has only just expired.
+            let recent = items.iter().rev().filter(|item| item.is_short_lived).take(RECENT_ITEMS);
+            try_join_all(recent.chain([&pick(&items)]).map(|item| item.exists(&shared))).await
         };
         spawn_with_timeout(millis(500.0, 5_000.0), write_and_read).await;
         run.sleep_until_event(Duration::from_millis(400)).await;

@@ -18,10 +18,10 @@ use crate::scenario::Scenario;
 const SLOW_RENEWAL: &str =
     "for _ = 1, ARGV[1] do redis.pcall('DBSIZE') end return redis.call('PERSIST', KEYS[1])";
 
-/// Whether a scenario allows the check of renewals. It needs a single shard and steady clocks: a listing covers only
-/// one frontend's shards, and a successor whose clock is behind may find an expired key alive.
+/// Whether a scenario allows the check of renewals. It needs a single shard, because a listing covers only one
+/// frontend's shards, and a time that does not go back.
 pub(super) fn can_check(scenario: &Scenario) -> bool {
-    scenario.shards == 1 && !scenario.has(Fault::Resharding) && !scenario.has(Fault::ClockStep)
+    scenario.shards == 1 && !scenario.has(Fault::Resharding) && scenario.has_steady_time()
 }
 
 pub(super) async fn work(run: Arc<Run>) {

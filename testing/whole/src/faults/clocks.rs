@@ -11,11 +11,17 @@ use crate::world::Action;
 
 const HOUR_MILLIS: f64 = 3_600_000.0;
 const STEP_MILLIS_MAX: f64 = 400.0 * 24.0 * HOUR_MILLIS;
+/// The largest error of a clock that is only slightly wrong. Frontends believe such a clock.
+const SLIGHT_MILLIS_MAX: f64 = 4_500.0;
 
 pub(crate) fn set_wrong(run: &Run) {
-    let size = millis(if chance(0.5) { 2_000.0 } else { HOUR_MILLIS }, STEP_MILLIS_MAX).as_millis() as i64;
+    let size = match run.scenario.wrong_clock.is_slight {
+        true => millis(300.0, SLIGHT_MILLIS_MAX),
+        false => millis(if chance(0.5) { 2_000.0 } else { HOUR_MILLIS }, STEP_MILLIS_MAX),
+    };
+    let size = size.as_millis() as i64;
     let (machine, error_millis) = (run.scenario.wrong_clock.machine, if chance(0.6) { size } else { -size });
-    note!("FAULT ClockStep of {} begins, by {:+} s", run.scenario.name(machine), error_millis / 1_000);
+    note!("FAULT ClockStep of {} begins, by {error_millis:+} ms", run.scenario.name(machine));
     run.act(machine, Action::SetClock { error_millis });
 }
 
