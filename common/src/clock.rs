@@ -116,7 +116,7 @@ impl VectorClock {
     }
 
     /// Keeps this clock that of the `highest` version so far, given one more version. A replica does that with the
-    /// versions that it stores, and a new owner with those that the replicas report.
+    /// versions that it stores.
     ///
     /// That one clock is enough for a take-over, because the owner that wrote it had seen
     /// everything chosen below it. It also means that late puts cannot bring pruned entries back.
@@ -129,6 +129,15 @@ impl VectorClock {
             Ordering::Equal => self.join(clock),
             Ordering::Less => {}
         }
+    }
+
+    /// Keeps this clock that of the highest version so far, whose ballot is `adopted`, given one more replica's report
+    /// of its `highest` ballot and its `vector`. A take-over, a copy and a recovery all choose among replicas that way.
+    ///
+    /// A worker that has lost its journal reports an upper bound as `highest`, with the vector of some earlier version.
+    /// That vector counts only if no replica has a better one, and the bound is never adopted.
+    pub fn follow_report(&mut self, adopted: &mut Ballot, highest: Ballot, vector: &Self) {
+        self.follow(adopted, if vector.has_seen(highest) { highest } else { Ballot::ZERO }, vector);
     }
 
     /// This clock joined with one dot: the clock of the put that the dot names.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
-use tercet_common::{Database, Databases, PartitionId, Row, RowId};
+use tercet_common::{Ballot, Database, Databases, PartitionId, Row, RowId, VectorClock};
 use tercet_worker::store::{PartitionChange, ScanOptions};
 
 use super::log;
@@ -239,16 +239,20 @@ impl Survivors {
         let own = self.disks[index].record(partition);
         let mut change =
             PartitionChange { closes_holes: !own.holes.is_empty(), ..PartitionChange::none(partition) };
+        let (mut highest, mut vector) = (Ballot::ZERO, VectorClock::new());
         for other in self.disks.iter().map(|disk| disk.record(partition)) {
             if other.gc_threshold > own.gc_threshold.max(change.gc_threshold) {
                 change.gc_threshold = other.gc_threshold;
             }
-            if other.highest > own.highest.max(change.highest) {
-                (change.highest, change.vector) = (other.highest, other.vector.clone());
-            }
+            vector.follow_report(&mut highest, other.highest, &other.vector);
             if other.flush > change.flush.as_ref().map_or(own.flush, |flush| flush.0) {
                 change.flush = Some((other.flush, other.flush_clock.clone()));
             }
+        }
+        // Even if no disk knows its highest version, the partition has had one at the GC threshold.
+        let highest = highest.max(change.gc_threshold);
+        if highest > own.highest {
+            (change.highest, change.vector) = (highest, vector);
         }
         change
     }

@@ -340,14 +340,11 @@ impl Core {
             Answer::Reply(ReplicaReply::Prepared { vector, highest }) if !outranked => {
                 *is_blank &= highest == Ballot::ZERO;
                 tracker.ack(worker);
-                // A worker that has lost its journal reports an upper bound as `highest`, with the vector of
-                // some earlier version. That vector must not displace another replica's.
-                let version = if vector.has_seen(highest) { highest } else { Ballot::ZERO };
                 // The highest version's writer had seen all that was chosen below it. A lower vector, such as
                 // that of a worker which returns to the partition, would only bring pruned entries back.
                 // Late answers are left out: they may cover puts of a higher term, which this one must not
                 // claim to have seen.
-                partition.context.follow(adopted, version, &vector);
+                partition.context.follow_report(adopted, highest, &vector);
             }
             Answer::Reply(_) | Answer::Lost => tracker.fail(worker),
         }

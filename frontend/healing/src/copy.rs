@@ -205,6 +205,8 @@ impl<P: Peers> Run<'_, P> {
         }
         let (Scope { partition, epoch }, copy) = (self.scope, self.copy);
         let PartitionState { gc_threshold, vector, highest, .. } = self.merged.clone();
+        // Even if no source knows its highest version, the partition has had one at the GC threshold.
+        let highest = highest.max(gc_threshold);
         let finish = SyncRequest::Finish { partition, epoch, copy, gc_threshold, vector, highest };
         order(self.peers, self.joining, finish).await?;
         // A search index that was created meanwhile has missed the first report, and could not list
@@ -294,7 +296,7 @@ impl<P: Peers> Run<'_, P> {
             (merged.flush, merged.flush_clock) = (state.flush, state.flush_clock.clone());
         }
         merged.gc_threshold = merged.gc_threshold.max(state.gc_threshold);
-        merged.vector.follow(&mut merged.highest, state.highest, &state.vector);
+        merged.vector.follow_report(&mut merged.highest, state.highest, &state.vector);
     }
 
     async fn stretch(&mut self, stretch: &Stretch) -> Result<StretchResult, HealError> {

@@ -3,6 +3,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use tercet_common::{
     Ballot, Body, BodyId, Content, DataType, Database, Epoch, Incarnation, KeyHash, Row, SyncRequest,
+    VectorClock,
 };
 use tercet_core::WorkerIx;
 
@@ -341,4 +342,24 @@ pub(super) fn a_source_with_a_hole_is_not_taken_to_lack_its_keys() {
     world.0.lock().workers[2].down = false;
     copied(&world).unwrap();
     assert_eq!(shown(&world), [(hash(1), old(3))].into());
+}
+
+/// A worker that has lost its journal knows only an upper bound for its highest ballot, and has an outdated vector.
+#[test]
+fn the_vector_of_a_source_that_has_lost_its_journal_is_not_passed_on() {
+    let clock = |seq| VectorClock::new().with_dot(old(seq).term.incarnation, seq);
+    for lost in [&[0][..], &[1], &[0, 1]] {
+        let newest = Row { clock: clock(8), ..row(1, old(8), value("v")) }.with_checksum();
+        let world = world(&[0, 1, 2].map(|worker| (worker, newest.clone())));
+        for worker in 0..3 {
+            let (highest, vector) =
+                if lost.contains(&worker) { (old(1 << 62), clock(3)) } else { (old(8), clock(8)) };
+            let mut state = world.0.lock();
+            let state = &mut state.held(worker).state;
+            (state.highest, state.vector) = (highest, vector);
+        }
+        copied(&world).unwrap();
+        let state = world.0.lock().held(JOINING).state.clone();
+        assert_eq!((state.highest, state.vector), (old(8), clock(8)), "{lost:?} have lost their journals");
+    }
 }
