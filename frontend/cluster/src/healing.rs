@@ -65,6 +65,8 @@ pub struct Healing {
     pub(crate) queue: Mutex<Option<mpsc::Receiver<Order>>>,
     /// Workers that may have missed a write since healing last checked.
     missed: Mutex<BTreeSet<WorkerIx>>,
+    /// The partitions in which a replica may lack writes that only the comparison which is scheduled for them can find.
+    suspects: Mutex<BTreeSet<PartitionId>>,
     tombstones: Mutex<Tombstones>,
     /// The throttle for the backlog of tombstones.
     collection: Mutex<Throttle>,
@@ -85,6 +87,7 @@ impl Healing {
             orders,
             queue: Mutex::new(Some(queue)),
             missed: Mutex::default(),
+            suspects: Mutex::default(),
             tombstones: Mutex::new(Tombstones::new(shard)),
             collection: Mutex::default(),
             expiry: Mutex::default(),

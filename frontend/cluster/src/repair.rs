@@ -5,9 +5,10 @@
 //! replicas, and the read repairs the one that lags: see `docs/protocol/repair.md#repair`. The queue saves
 //! work but nothing relies on it: it is bounded, and it ends with the frontend. What it had no room
 //! for is found by comparing replicas, and what a read cannot repair by reading the other workers'
-//! journals. It counts both ([`Standing`]).
+//! journals. It counts both ([`Standing`]), and knows the partitions in which a worker is behind.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
@@ -37,9 +38,14 @@ struct Backlog {
     is_closed: bool,
     keys: HashSet<Key>,
     key_bytes: usize,
+    /// The number of `keys` in each partition that has any.
+    key_counts: BTreeMap<PartitionId, usize>,
     flushes: BTreeMap<PartitionId, (Ballot, VectorClock)>,
-    /// Whether keys that were taken from this backlog are still being repaired.
-    is_under_way: bool,
+    /// The partitions of the keys and flushes that were taken from this backlog, and are still being repaired.
+    under_way: BTreeSet<PartitionId>,
+    /// The partitions in which the worker may lack writes that this backlog cannot name. It is `None`, which stands for
+    /// all partitions, until a delta sync has covered the time before this frontend's tenure.
+    unnamed: Option<BTreeSet<PartitionId>>,
     /// The running total of missed writes that only a comparison of replicas can find: keys that
     /// did not fit into the queue, and uncertain flushes. (`unrepaired` counts those that need a
     /// delta sync.)
@@ -65,9 +71,11 @@ impl Backlog {
                 }
                 if self.keys.len() >= KEYS_MAX || self.key_bytes + bytes > KEY_BYTES_MAX {
                     self.forgotten += 1;
+                    self.add_unnamed(key.partition());
                     return false;
                 }
                 self.key_bytes += bytes;
+                *self.key_counts.entry(key.partition()).or_default() += 1;
                 // Copy the key, so that it does not keep its message buffer alive for hours.
                 self.keys.insert(key.detached());
             }
@@ -78,10 +86,34 @@ impl Backlog {
                 }
             }
             // Only a comparison of the replicas can settle an uncertain flush.
-            Missed::UncertainFlush(_) => self.forgotten += 1,
-            Missed::Unrepaired(_) => self.unrepaired += 1,
+            Missed::UncertainFlush(partition) => {
+                self.forgotten += 1;
+                self.add_unnamed(partition);
+            }
+            Missed::Unrepaired(partition) => {
+                self.unrepaired += 1;
+                self.add_unnamed(partition);
+            }
         }
         true
+    }
+
+    fn add_unnamed(&mut self, partition: PartitionId) {
+        if let Some(unnamed) = &mut self.unnamed {
+            unnamed.insert(partition);
+        }
+    }
+
+    /// The partitions with queued keys or flushes.
+    fn partitions(&self) -> impl Iterator<Item = PartitionId> {
+        self.key_counts.keys().chain(self.flushes.keys()).copied()
+    }
+
+    fn is_behind(&self, partition: PartitionId) -> bool {
+        self.key_counts.contains_key(&partition)
+            || self.flushes.contains_key(&partition)
+            || self.under_way.contains(&partition)
+            || self.unnamed.as_ref().is_none_or(|unnamed| unnamed.contains(&partition))
     }
 
     fn take_keys(&mut self, count: usize) -> Vec<Key> {
@@ -89,6 +121,12 @@ impl Backlog {
         for key in &keys {
             self.keys.remove(key);
             self.key_bytes -= key.as_bytes().len();
+            if let Entry::Occupied(mut count) = self.key_counts.entry(key.partition()) {
+                *count.get_mut() -= 1;
+                if *count.get() == 0 {
+                    count.remove();
+                }
+            }
         }
         keys
     }
@@ -163,9 +201,7 @@ impl RepairQueue {
     pub fn missed(&self) -> Vec<(PartitionId, WorkerIx)> {
         let queues = self.0.read();
         let of = |(worker, queue): (usize, &Queue)| {
-            let backlog = queue.backlog.lock();
-            let partitions: HashSet<_> =
-                backlog.keys.iter().map(Key::partition).chain(backlog.flushes.keys().copied()).collect();
+            let partitions = BTreeSet::from_iter(queue.backlog.lock().partitions());
             partitions.into_iter().map(move |id| (id, worker as WorkerIx))
         };
         queues.iter().enumerate().flat_map(of).collect()
@@ -175,8 +211,23 @@ impl RepairQueue {
         let queues = self.0.read();
         let Some(queue) = queues.get(worker) else { return Standing::default() };
         let backlog = queue.backlog.lock();
-        let Backlog { is_under_way, forgotten, unrepaired, .. } = *backlog;
-        Standing { is_done: backlog.len() == 0 && !is_under_way, forgotten, unrepaired }
+        let Backlog { forgotten, unrepaired, .. } = *backlog;
+        Standing { is_done: backlog.len() == 0 && backlog.under_way.is_empty(), forgotten, unrepaired }
+    }
+
+    /// Whether the worker may lack a write to the partition, be it one that the queue can name or not.
+    pub fn is_behind(&self, worker: usize, partition: PartitionId) -> bool {
+        self.0.read().get(worker).is_none_or(|queue| queue.backlog.lock().is_behind(partition))
+    }
+
+    /// Records that delta syncs have covered all the writes that `covered` counts, and those of earlier frontends. It has
+    /// no effect if the worker has missed further ones since.
+    pub fn synced(&self, worker: usize, covered: Standing) {
+        let queues = self.0.read();
+        let Some(mut backlog) = queues.get(worker).map(|queue| queue.backlog.lock()) else { return };
+        if (backlog.forgotten, backlog.unrepaired) == (covered.forgotten, covered.unrepaired) {
+            backlog.unnamed.get_or_insert_default().clear();
+        }
     }
 
     /// Takes the work for one round of repair from a worker's backlog: all its flushes, and up to
@@ -186,7 +237,7 @@ impl RepairQueue {
         let Some(queue) = queues.get(worker) else { return Default::default() };
         let mut backlog = queue.backlog.lock();
         let taken = (std::mem::take(&mut backlog.flushes), backlog.take_keys(ROUND));
-        backlog.is_under_way = true;
+        backlog.under_way = taken.0.keys().copied().chain(taken.1.iter().map(Key::partition)).collect();
         queue.depth.set(backlog.len() as f64);
         taken
     }
@@ -195,7 +246,7 @@ impl RepairQueue {
     fn repaired(&self, worker: usize, failed: Vec<(WorkerIx, Missed)>) {
         self.add(failed);
         if let Some(queue) = self.0.read().get(worker) {
-            queue.backlog.lock().is_under_way = false;
+            queue.backlog.lock().under_way.clear();
         }
     }
 }
@@ -295,6 +346,40 @@ mod tests {
         queue.take(0);
         queue.repaired(0, Vec::new());
         assert!(is_done());
+    }
+
+    #[test]
+    fn a_worker_is_behind_in_a_partition_until_its_missed_keys_there_are_repaired() {
+        let (queue, of_key) = (queue(), Key::new(Database::ZERO, "a").unwrap().partition());
+        let behind = || Vec::from_iter(PartitionId::all().filter(|id| queue.is_behind(0, *id)));
+        assert_eq!(behind().len(), PartitionId::all().count(), "earlier frontends' misses are unknown");
+        queue.synced(0, queue.standing(0));
+        assert_eq!(behind(), []);
+        queue.add(vec![missed("{a}1"), missed("{a}2"), missed("{a}1")]);
+        queue.synced(0, queue.standing(0));
+        assert_eq!(behind(), [of_key]);
+        queue.take(0);
+        assert_eq!(behind(), [of_key], "the keys are being read");
+        queue.repaired(0, vec![missed("{a}2")]);
+        assert_eq!(behind(), [of_key], "one has failed");
+        queue.take(0);
+        queue.repaired(0, Vec::new());
+        assert_eq!(behind(), []);
+    }
+
+    #[test]
+    fn a_worker_is_behind_after_an_unnamed_miss_until_a_sync_has_covered_it() {
+        let partition = PartitionId::new(7).unwrap();
+        for miss in [Missed::Unrepaired(partition), Missed::UncertainFlush(partition)] {
+            let queue = queue();
+            let before = queue.standing(0);
+            queue.synced(0, before);
+            queue.add(vec![(0, miss)]);
+            queue.synced(0, before);
+            assert!(queue.is_behind(0, partition) && !queue.is_behind(0, PartitionId::MIN));
+            queue.synced(0, queue.standing(0));
+            assert!(!queue.is_behind(0, partition));
+        }
     }
 
     #[test]

@@ -747,6 +747,12 @@ impl Core {
         self.repairs.get(usize::from(worker)).is_some_and(|repairs| *repairs > 0)
     }
 
+    /// Whether a repair of one of the partition's replicas is under way.
+    pub fn is_repairing_in(&self, id: PartitionId) -> bool {
+        self.repairs.iter().any(|repairs| *repairs > 0)
+            && self.calls.iter().any(|(_, call)| matches!(call.target, Target::Repair(of) if of == id))
+    }
+
     /// Handles the reply to a repair. Temporary failures are retried; permanent refusals are not.
     fn repair_answer(&mut self, partition: PartitionId, call: Call, answer: &Answer) {
         self.repairs[usize::from(call.worker)] -= 1;

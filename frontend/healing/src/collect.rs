@@ -12,9 +12,11 @@
 //!   lowest ballot in flight are collected, and none for a key whose base it is reading. Later
 //!   ballots are higher anyway. The owner is asked before and after the digests are read, and both
 //!   answers count.
+//! - No replica is known to be behind in the partition. `tercet recover` takes a row that is missing below a GC
+//!   threshold for deleted, so the threshold must not pass a write that the replica has only missed.
 //!
-//! If a replica missed a row that is now at or below its GC threshold, it refuses the repair. The owner
-//! then puts the row again ([`super::compare`]).
+//! If a replica has missed a row all the same, and the row is at or below its GC threshold, it refuses the repair. The
+//! owner then puts the row again ([`super::compare`]).
 
 use futures_util::future::join_all;
 use smallvec::SmallVec;
@@ -114,11 +116,16 @@ pub(super) struct Bound {
 }
 
 impl Bound {
-    /// Joins the owner's present view with an earlier one. Fails if the owner has taken another term since.
+    /// Joins the owner's present view with an earlier one. Fails if the owner has taken another term since, or if a
+    /// replica is behind.
     pub(super) fn since<P: Peers>(peers: &P, group: &Stable, before: &OwnerView) -> Result<Self, HealError> {
         let behind = view(peers, group)?;
         if behind.promise != before.promise {
             return Err(HealError::NotOwned);
+        }
+        // This is asked last, because a write that fails is in flight first, and counts as missed afterwards.
+        if peers.is_behind(group) && !mutants::on(Mutant::CollectWhileBehind) {
+            return Err(HealError::Behind);
         }
         let lowest_in_flight = [before.lowest_in_flight, behind.lowest_in_flight].into_iter().flatten().min();
         let reading = [before.reading.as_slice(), &behind.reading].concat();

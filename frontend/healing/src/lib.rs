@@ -79,6 +79,8 @@ pub trait Peers: Sync {
     fn copies_in_doubt(&self, key: &Key);
     /// The owner's writes in flight; `None` if this frontend does not own the partition.
     fn owner_view(&self, partition: PartitionId) -> Option<OwnerView>;
+    /// Whether one of the group's replicas may lack a write to the partition that is no longer in flight.
+    fn is_behind(&self, group: &Stable) -> bool;
     /// Reports that the replicas were found equal while this frontend owned the partition under
     /// `promise`. Earlier writers can then be pruned from its clocks: see
     /// `docs/protocol/writes.md#vector-clocks`.
@@ -149,6 +151,9 @@ pub enum HealError {
     Unsteady,
     #[error("too few replicas have an intact copy of some key")]
     Damaged,
+    /// A collection has to wait, because a replica has yet to get writes that it has missed.
+    #[error("a replica is still catching up")]
+    Behind,
     #[error("this frontend does not own the partition")]
     NotOwned,
     /// The task has panicked, which is a bug. The next run may hit it again.
@@ -172,7 +177,7 @@ impl HealError {
     }
 
     /// Whether the procedure did all its work, except for rows that a replica had no room for.
-    fn is_lack_of_room(&self) -> bool {
+    pub fn is_lack_of_room(&self) -> bool {
         matches!(self, Self::Worker { why: Unanswered::Refused(Refusal::NoRoom), .. })
     }
 

@@ -52,6 +52,10 @@ struct Target {
     shown: Duration,
     /// The time at which a delta sync of this worker is to begin, or `None` if it needs none.
     due: Option<Duration>,
+    /// Whether the sync that is due only repeats one that has done all for which the disks had room.
+    awaits_room: bool,
+    /// Whether this worker itself has refused rows of its last sync for lack of disk space.
+    is_full: bool,
     /// The journal seqs that wait to be confirmed as this worker's positions, each with the time
     /// when it was seen, by the peer's uuid.
     seen: BTreeMap<String, VecDeque<(u64, Duration)>>,
@@ -121,6 +125,7 @@ impl Positions {
             target.shown = target.shown.max(ended + self.report_age);
             // A sync that is due already is not put off by later ones.
             target.due.get_or_insert(target.shown);
+            target.awaits_room = false;
             target.seen.clear();
         }
     }
@@ -151,7 +156,24 @@ impl Positions {
     pub fn synced(&mut self, target: WorkerIx, began: Duration) {
         if let Some(target) = self.targets.get_mut(&target) {
             target.due = (began < target.shown).then_some(target.shown);
+            target.is_full = false;
         }
+    }
+
+    /// Records that a delta sync of `target`, which started at `began`, has done all for which the disks had room.
+    /// `is_full` says whether the target is among the workers that lacked it.
+    pub fn ran_out_of_room(&mut self, target: WorkerIx, began: Duration, is_full: bool) {
+        if let Some(target) = self.targets.get_mut(&target) {
+            (target.awaits_room, target.is_full) = (began >= target.shown, is_full);
+        }
+    }
+
+    /// Whether a delta sync may yet bring `target` writes that the repair queue cannot name. That is not so while its
+    /// disk is full, although each read that finds it behind makes another sync due.
+    pub fn awaits_sync(&self, target: WorkerIx) -> bool {
+        self.targets
+            .get(&target)
+            .is_some_and(|target| target.due.is_some() && !target.awaits_room && !target.is_full)
     }
 
     /// Returns the journal positions that were confirmed since the last call, by the worker that is
@@ -276,5 +298,26 @@ mod tests {
             positions.repairs(1, DONE, at(second));
         }
         assert!(confirmed(&mut positions).is_empty());
+    }
+
+    #[test]
+    fn a_sync_is_awaited_until_one_has_covered_all_misses_as_far_as_the_disks_allow() {
+        let mut positions = Positions::new(LIFE, REPORT_AGE);
+        positions.add(1);
+        assert!(!positions.awaits_sync(1));
+        positions.lost_track(1, at(10));
+        positions.ran_out_of_room(1, at(10), false);
+        assert!(positions.awaits_sync(1), "that sync began too early");
+        positions.ran_out_of_room(1, at(11), false);
+        assert!(!positions.awaits_sync(1) && positions.is_due(1, at(12)));
+        positions.lost_track(1, at(20));
+        assert!(positions.awaits_sync(1));
+        positions.ran_out_of_room(1, at(20), true);
+        positions.lost_track(1, at(30));
+        assert!(!positions.awaits_sync(1), "only collections can make room on its disk");
+        positions.synced(1, at(21));
+        assert!(positions.awaits_sync(1));
+        positions.synced(1, at(31));
+        assert!(!positions.awaits_sync(1));
     }
 }

@@ -214,6 +214,8 @@ struct Place {
     workers: Vec<WorkerIx>,
     joint: bool,
     busy: bool,
+    /// Whether the partition's collection waits for a replica that is behind.
+    is_held: bool,
     compared: Option<Duration>,
     /// Whether a replica has restarted since the partition's running task began, so that the task does not count as
     /// a comparison.
@@ -336,7 +338,8 @@ impl Schedule {
         self.next_routine = Duration::ZERO;
     }
 
-    fn partitions_of(&self, worker: WorkerIx) -> Vec<PartitionId> {
+    /// The partitions of which the worker is a replica.
+    pub fn partitions_of(&self, worker: WorkerIx) -> Vec<PartitionId> {
         let holds = |id: &PartitionId| self.places[id.index()].workers.contains(&worker);
         PartitionId::all().filter(holds).collect()
     }
@@ -352,6 +355,20 @@ impl Schedule {
     pub fn collect(&mut self, partition: PartitionId, now: Duration) {
         let new = Waiting { failures: 0, not_before: now };
         self.waiting.entry((Kind::Collect, Work::Collect { partition })).or_insert(new);
+    }
+
+    /// Decides anew which of the waiting collections are held back, because a replica of their partition is behind.
+    pub fn hold_collections(&mut self, is_behind: impl Fn(PartitionId) -> bool) {
+        let of = |partition| (Kind::Collect, Work::Collect { partition });
+        let waiting = self.waiting.range(of(PartitionId::MIN)..=of(PartitionId::MAX));
+        for partition in waiting.filter_map(|((_, work), _)| work.partition()) {
+            self.places[partition.index()].is_held = is_behind(partition);
+        }
+    }
+
+    /// Whether the partition's collection, if one waits, is [held back](Self::hold_collections).
+    pub fn is_held(&self, partition: PartitionId) -> bool {
+        self.places[partition.index()].is_held
     }
 
     /// Schedules a scrub of a partition that a heartbeat, received at `heard`, reports as damaged. A report from too
@@ -411,7 +428,8 @@ impl Schedule {
     fn may_begin(&self, work: Work, usable: &impl Fn(WorkerIx) -> bool) -> bool {
         if let Some(place) = work.partition().map(|partition| &self.places[partition.index()]) {
             let copies = matches!(work, Work::Copy { .. });
-            if place.busy || place.workers.is_empty() || place.joint != copies {
+            let is_held = place.is_held && work.group() == Group::Collections;
+            if place.busy || place.workers.is_empty() || place.joint != copies || is_held {
                 return false;
             }
         }

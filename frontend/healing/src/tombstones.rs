@@ -108,9 +108,11 @@ impl Tombstones {
         due
     }
 
-    /// The number of tombstones whose collection is due and has not begun.
-    pub fn overdue(&self) -> usize {
-        self.partitions.iter().filter(|waiting| waiting.is_due).map(Waiting::len).sum()
+    /// The number of tombstones whose collection is due and has not begun, in the partitions where it `can_run`.
+    pub fn overdue(&self, can_run: impl Fn(PartitionId) -> bool) -> usize {
+        let due =
+            PartitionId::all().zip(&self.partitions).filter(|(id, waiting)| waiting.is_due && can_run(*id));
+        due.map(|(_, waiting)| waiting.len()).sum()
     }
 
     /// Begins the collection of a partition: removes its waiting tombstones, and returns the rows that the
@@ -179,7 +181,8 @@ mod tests {
         let mut tombstones = Tombstones::new(Partitions::ALL);
         (0..3 * BATCH_MIN).for_each(|n| tombstones.add(row_id(n % 3, n)));
         assert_eq!([(); 4].map(|()| tombstones.due().len()), [1, 1, 1, 0]);
-        assert_eq!(tombstones.overdue(), 3 * BATCH_MIN);
+        assert_eq!(tombstones.overdue(|_| true), 3 * BATCH_MIN);
+        assert_eq!(tombstones.overdue(|partition| partition.index() != 1), 2 * BATCH_MIN);
     }
 
     #[test]

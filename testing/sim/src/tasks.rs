@@ -146,6 +146,11 @@ impl Peers for SharedTaskState {
         self.task_state().views.get(partition.index()).cloned().flatten()
     }
 
+    /// Collections must be safe even if nobody knows that a replica is behind, so the simulation never says that.
+    fn is_behind(&self, _: &Stable) -> bool {
+        false
+    }
+
     fn passed(&self, partition: PartitionId, promise: Promise) {
         self.task_state().orders.push(Order::Passed(partition, promise));
     }

@@ -194,11 +194,8 @@ impl Sweeper<'_> {
     async fn collect_partition(&self, mut rows: Vec<Row>, clocks: Clocks) -> Vec<Row> {
         let cluster = self.cluster;
         let group = rows.first().and_then(|row| cluster.stable(row.key.partition()));
-        let Some(group) =
-            group.filter(|group| group.replicas.iter().all(|worker| cluster.is_available(*worker)))
-        else {
-            return rows;
-        };
+        let group = group.filter(|group| group.replicas.iter().all(|worker| cluster.is_available(*worker)));
+        let Some(group) = group.filter(|group| !cluster.is_behind(group)) else { return rows };
         cluster.remember_names(rows.iter().map(|row| &row.key));
         match Box::pin(collect_expired(cluster, &group, &rows, clocks)).await {
             Ok(collected) => rows.retain(|row| collected.binary_search(&row.key.hash()).is_err()),

@@ -398,6 +398,8 @@ fn a_lost_repair_is_reported_as_missed() {
     assert_eq!(std::mem::take(&mut world.cores[0].out.missed), [(2, Missed::Key(key("k")))]);
     world.read(0, "k", ReadLevel::All);
     world.run_until(is_repair);
+    assert!(world.cores[0].is_repairing_in(key("k").partition()));
+    assert!(!world.cores[0].is_repairing_in(key("other").partition()));
     world.replicas[2].refusing = Some(Refusal::NotMember);
     world.run_all();
     let partition = key("k").partition();

@@ -51,6 +51,20 @@ fn the_most_urgent_kind_goes_first() {
 }
 
 #[test]
+fn a_collection_waits_for_a_replica_that_is_behind_and_holds_up_nothing_else() {
+    let mut schedule = schedule();
+    (1..=2).for_each(|n| schedule.collect(p(n), at(0)));
+    schedule.touched(p(1), at(0));
+    schedule.hold_collections(|partition| partition == p(1));
+    let comparison = schedule.next(at(0), |_| true).unwrap();
+    assert_eq!(comparison.work, Work::Compare { partition: p(1) });
+    schedule.ended(comparison, Ended::Done, at(1));
+    assert_eq!(works(&mut schedule, at(1)), [Work::Collect { partition: p(2) }]);
+    schedule.hold_collections(|_| false);
+    assert_eq!(works(&mut schedule, at(2)), [Work::Collect { partition: p(1) }]);
+}
+
+#[test]
 fn no_worker_has_more_than_its_share_and_none_waits_for_another() {
     let mut schedule = schedule();
     schedule.place(p(20), vec![4, 5, 6], &[]);

@@ -58,6 +58,25 @@ fn a_collection_by_name_reads_no_other_row_and_keeps_the_same_rules() {
 }
 
 #[test]
+pub(super) fn no_gc_threshold_passes_a_write_that_a_replica_is_known_to_lack() {
+    let (world, group) = world();
+    let missed = put(&world, 1, value("missed"), &[0, 1]);
+    put(&world, 2, Content::Tombstone, &[0, 1, 2]);
+    world.0.lock().is_behind = true;
+    for selection in [Selection::All, Selection::Named(vec![hash(2)])] {
+        assert_eq!(
+            run(collect(&world, &group, &selection, &mut Collected::default())),
+            Err(HealError::Behind)
+        );
+    }
+    assert!(world.0.lock().held(2).state.gc_threshold < missed.ballot);
+
+    run(compare(&world, &group, &mut Compared::default())).unwrap();
+    world.0.lock().is_behind = false;
+    assert_eq!((collected(&world, &group).unwrap().collected, rows(&world)), (1, 3));
+}
+
+#[test]
 fn an_older_version_that_comes_late_is_refused() {
     let (world, group) = world();
     let late = put(&world, 1, value("late"), &[0, 1]);

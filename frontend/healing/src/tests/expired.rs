@@ -52,6 +52,14 @@ pub(super) fn an_in_doubt_renewal_cannot_land_after_the_replicas_were_asked() {
 }
 
 #[test]
+fn nothing_is_collected_while_a_replica_is_behind() {
+    let world = World::new(3);
+    let expired = put_expired(&world, 1, &[0, 1, 2]);
+    world.0.lock().is_behind = true;
+    assert_eq!(collectable(&world, vec![expired]), Err(HealError::Behind));
+}
+
+#[test]
 fn a_deposed_owner_collects_nothing() {
     let world = World::new(3);
     let expired = put_expired(&world, 1, &[0, 1, 2]);

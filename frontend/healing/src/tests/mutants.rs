@@ -8,6 +8,7 @@ const NOTICED_BY: &[(Mutant, fn())] = &[
     (Mutant::CopyFromOne, copy::absence_at_one_source_hides_nothing_of_the_other),
     (Mutant::StaleRowsKept, copy::the_dead_stay_dead),
     (Mutant::CollectWithoutAll, collect::tombstones_that_all_hold_go_and_the_others_stay),
+    (Mutant::CollectWhileBehind, collect::no_gc_threshold_passes_a_write_that_a_replica_is_known_to_lack),
     (Mutant::ExpiredCollectedEarly, expired::an_expiry_is_final_only_once_the_slowest_clock_has_passed_it),
     (
         Mutant::ExpiredCollectedUnpromised,

@@ -34,6 +34,8 @@ pub(super) struct State {
     pub(super) in_doubt: Vec<Key>,
     pub(super) reading: Vec<KeyHash>,
     pub(super) owned: bool,
+    /// Whether the owner knows that a replica has missed a write.
+    pub(super) is_behind: bool,
     /// The most entries in a digest. A summary covers four times as many rows, and `fetch_rows` limits the rows of a
     /// fetch.
     pub(super) page: usize,
@@ -330,6 +332,7 @@ impl World {
             in_doubt: Vec::new(),
             reading: Vec::new(),
             owned: true,
+            is_behind: false,
             page: 3,
             fetch_rows: 2,
             hook: None,
@@ -503,6 +506,10 @@ impl Peers for World {
             reading: state.reading.clone(),
         };
         state.owned.then_some(view)
+    }
+
+    fn is_behind(&self, _: &Stable) -> bool {
+        self.0.lock().is_behind
     }
 
     fn passed(&self, partition: PartitionId, promise: Promise) {

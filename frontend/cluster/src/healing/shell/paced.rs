@@ -81,6 +81,10 @@ impl Peers for Paced {
         self.cluster.owner_view(partition)
     }
 
+    fn is_behind(&self, group: &Stable) -> bool {
+        self.cluster.is_behind(group)
+    }
+
     fn passed(&self, partition: PartitionId, promise: Promise) {
         self.cluster.passed(partition, promise);
     }

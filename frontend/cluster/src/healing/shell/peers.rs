@@ -118,6 +118,19 @@ impl Peers for Cluster {
         })?
     }
 
+    fn is_behind(&self, group: &Stable) -> bool {
+        let Some(queue) = self.repairs() else { return true };
+        let partition = group.partition;
+        let is_queued =
+            || group.replicas.iter().any(|worker| queue.is_behind(usize::from(*worker), partition));
+        // The order follows a missed key: from the queue to its repair, and back if that fails. A delta sync makes a
+        // partition a suspect before the queue hears of its end.
+        is_queued()
+            || self.with_partition(partition, |core| core.is_repairing_in(partition)).unwrap_or(true)
+            || is_queued()
+            || self.healing.suspects.lock().contains(&partition)
+    }
+
     fn passed(&self, partition: PartitionId, promise: Promise) {
         self.with_partition(partition, |core| core.passed(partition, promise));
     }

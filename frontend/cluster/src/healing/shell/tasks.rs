@@ -213,9 +213,18 @@ impl Tasks {
             });
             if self.owned_all || now > OWNING_TIMEOUT {
                 match self.absences.observe(worker, present, self.owned_all) {
-                    Some(Compare::AtOnce) => self.schedule.touched_worker(worker, now),
+                    Some(Compare::AtOnce) => {
+                        self.cluster.healing.suspects.lock().extend(self.schedule.partitions_of(worker));
+                        self.schedule.touched_worker(worker, now);
+                    }
                     Some(Compare::InPassing) => self.schedule.started(worker),
                     None => {}
+                }
+                if let Some(queue) = self.cluster.repairs()
+                    && present.is_some()
+                    && !self.positions.awaits_sync(worker)
+                {
+                    queue.synced(usize::from(worker), repairs);
                 }
             }
             if present.is_some() && self.positions.is_due(worker, now) {
@@ -244,10 +253,14 @@ impl Tasks {
         let (now, healing) = (self.now(), &self.cluster.healing);
         let due = healing.tombstones.lock().due();
         due.into_iter().for_each(|partition| self.schedule.collect(partition, now));
-        // A partition that lacks a replica or is being copied cannot be collected, however slow the writers are.
+        let cluster = &self.cluster;
+        self.schedule
+            .hold_collections(|id| cluster.stable(id).is_some_and(|group| cluster.is_behind(&group)));
+        // A partition that lacks a replica, is being copied or is held back cannot be collected, however slow the
+        // writers are.
         let can_collect = self.called_for.is_empty()
             && self.workers.iter().all(|worker| self.cluster.is_available(*worker));
-        let overdue = if can_collect { healing.tombstones.lock().overdue() } else { 0 };
+        let overdue = healing.tombstones.lock().overdue(|id| can_collect && !self.schedule.is_held(id));
         healing.collection.lock().backlog = overdue as f64 / OVERDUE_TOMBSTONES_MAX as f64;
     }
 
@@ -396,7 +409,9 @@ impl Tasks {
             tracing::debug!(kind = kind.name(), work = ?task.work, %error, "a healing task failed; will try again");
         }
         let how = Ended::of(kind, &outcome);
-        let noted = error.filter(|_| how != Ended::Obsolete).map_or(Ok(()), Err);
+        let is_failure = how != Ended::Obsolete && outcome != Err(HealError::Behind);
+        let noted = error.filter(|_| is_failure).map_or(Ok(()), Err);
+        let is_out_of_room = outcome.as_ref().is_err_and(HealError::is_lack_of_room);
         if kind == Kind::Touched {
             // If all comparisons fail, a partition's next turn may come too late to continue its series of failures.
             self.cluster.hub.background().note(activity(kind), noted.clone());
@@ -419,6 +434,15 @@ impl Tasks {
                 self.scrub_ended(partition, scrubbed, outcome.as_ref().err());
             }
             (Found::Compare(compared), Work::Compare { partition }) => {
+                // Another comparison is waiting if the partition has become a suspect again while this one ran.
+                let mut suspects = self.cluster.healing.suspects.lock();
+                if (how == Ended::Done || is_out_of_room)
+                    && suspects.contains(&partition)
+                    && !self.schedule.pending(partition).any(|kind| kind == Kind::Touched)
+                {
+                    suspects.remove(&partition);
+                }
+                drop(suspects);
                 if compared.tombstones > 0 {
                     self.cluster.healing.tombstones.lock().counted(partition, compared.tombstones);
                     self.schedule.collect(partition, now);
@@ -434,7 +458,14 @@ impl Tasks {
                 self.cluster.healing.tombstones.lock().add_nameless(partition)
             }
             (Found::Delta(targets, delta), _) => {
+                self.cluster.healing.suspects.lock().extend(&delta.later);
                 delta.later.iter().for_each(|partition| self.schedule.touched(*partition, now));
+                if is_out_of_room {
+                    for target in &targets {
+                        let is_full = delta.compared.out_of_room.contains(target);
+                        self.positions.ran_out_of_room(*target, began, is_full);
+                    }
+                }
                 if how == Ended::Done {
                     targets.iter().for_each(|target| self.positions.synced(*target, began));
                     tracing::debug!(
