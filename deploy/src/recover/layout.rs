@@ -58,6 +58,8 @@ pub(super) struct Repair {
     pub(super) flushed_keys: u64,
     /// The parts of the layout that were found unreadable, or too old for the keys.
     pub(super) fates: BTreeMap<Metadata, Fate>,
+    /// The layout as clients will see it.
+    pub(super) shown: Layout,
 }
 
 /// Works out the database layout of the new cluster, and the rows that store it, without writing anything. `logs` has
@@ -102,14 +104,13 @@ pub(super) async fn repair(
         shown = if resharding.is_some() { Layout { numbering: layout.numbering, ..shown } } else { layout };
     }
     for (&stored, &keys) in &census.0 {
-        let database = shown.numbering.shown(stored).get();
-        match database < SPARES_FROM && !is_reserved(&shown, stored) {
-            true => repair.databases.push(Selectable { database, stored_as: stored.get(), keys }),
-            false => repair.flushed_keys += keys,
+        match selected_as(&shown, stored) {
+            Some(database) => repair.databases.push(Selectable { database, stored_as: stored.get(), keys }),
+            None => repair.flushed_keys += keys,
         }
     }
     repair.databases.sort_by_key(|selectable| selectable.database);
-    Ok(repair)
+    Ok(Repair { shown, ..repair })
 }
 
 /// The layout as a frontend would find it after replaying the log, and which of its keys do not decode. Those count
@@ -134,6 +135,12 @@ async fn read(
         is_unreadable.push(fails);
     }
     Ok((current.decode(&rows).ok().context("the layout of the databases does not decode")?, is_unreadable))
+}
+
+/// Returns the number by which clients select a stored database, or `None` if it is flushed or a spare.
+pub(super) fn selected_as(layout: &Layout, stored: Database) -> Option<u16> {
+    Some(layout.numbering.shown(stored).get())
+        .filter(|shown| *shown < SPARES_FROM && !is_reserved(layout, stored))
 }
 
 /// Whether a stored database is being emptied, or is receiving a follower's snapshot.

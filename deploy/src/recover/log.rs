@@ -12,6 +12,7 @@ use tercet_core::transactions::record::{self, Head, Position, Record, Redo, Slot
 use tercet_proto::v1;
 
 use super::disk::Disk;
+use super::doubtful::Dropped;
 use super::report::Doubt;
 use super::survivors::Survivors;
 use super::values;
@@ -29,7 +30,11 @@ pub(super) struct Amendment {
     pub(super) names: Names,
     pub(super) rows: Vec<Row>,
     pub(super) doubts: Vec<(Doubt, Key)>,
-    pub(super) replayed_keys: usize,
+    /// The values that are lost with a doubt: those of steps that are not replayed, and those that the replay of an
+    /// incomplete log overwrites.
+    pub(super) dropped: Vec<Dropped>,
+    /// The keys that the replay will write, each with its edits unless the log has its whole value.
+    pub(super) replayed: BTreeMap<Key, Option<Vec<u8>>>,
     /// The clients' stored databases in which the replay will write.
     pub(super) replayed_databases: BTreeSet<Database>,
     /// The keys beside the log that the replay will write, such as the numbering of the databases.
@@ -107,6 +112,8 @@ async fn amend(survivors: &Survivors, names: Names) -> anyhow::Result<Amendment>
     let mut log = Log::new(survivors, names);
     let (steps, cut_off) = log.seal().await?;
     let is_later = survivors.later_than(names.partition());
+    log.is_incomplete = !survivors.is_current(names.partition())
+        || log.amendment.doubts.iter().any(|(doubt, _)| *doubt == Doubt::LogIncomplete);
     for keys in Vec::from_iter(steps.keys().cloned()).chunks(KEYS_AT_ONCE) {
         let markers = Copies::read(&survivors.disks, &Vec::from_iter(keys.iter().map(exit_marker))).await?;
         for ((key, copies), marker) in
@@ -130,7 +137,13 @@ async fn amend(survivors: &Survivors, names: Names) -> anyhow::Result<Amendment>
                 .await?;
         }
     }
-    log.amendment.doubts.extend(cut_off.into_keys().map(|key| (Doubt::BehindGap, key)));
+    for (key, cut) in &cut_off {
+        let stored = survivors.version(key).await?.map_or(Content::Tombstone, |row| row.content);
+        let all = [steps.get(key).map_or(&[][..], Vec::as_slice), cut].concat();
+        let result = log.result(Doubt::BehindGap, key, &all, stored).await?;
+        log.amendment.dropped.extend(result.filter(|_| !log.is_obsolete));
+        log.amendment.doubts.push((Doubt::BehindGap, key.clone()));
+    }
     Ok(log.amendment)
 }
 
@@ -138,11 +151,16 @@ struct Log<'a> {
     survivors: &'a Survivors,
     names: Names,
     amendment: Amendment,
+    /// Whether the log may have lost acknowledged batches, so that its steps may be older than the stored versions.
+    is_incomplete: bool,
+    /// Whether the log was applied long ago, because it is a leftover or from before the last resharding.
+    is_obsolete: bool,
 }
 
 impl<'a> Log<'a> {
     fn new(survivors: &'a Survivors, names: Names) -> Self {
-        Self { survivors, names, amendment: Amendment { names, ..Amendment::default() } }
+        let amendment = Amendment { names, ..Amendment::default() };
+        Self { survivors, names, amendment, is_incomplete: false, is_obsolete: false }
     }
 
     /// Adds a new head to the amendment, which ends the log at its first gap. Returns the steps before that gap, and
@@ -158,18 +176,19 @@ impl<'a> Log<'a> {
         let last = batches.values().rfind(|batch| batch.position.tenure >= head.tenure);
         let last_segment = last.map_or(0, |batch| batch.segment + u64::from(batch.ends_segment));
         let first_segment = head.first_segment.max(last_segment.saturating_sub(1));
-        // A leftover, or a log from before the last resharding, was applied long ago.
         let is_obsolete = self.survivors.is_lost(self.names.partition())
             || self.survivors.old.resharding.is_some_and(|last| head.tenure < last.epoch.0);
+        self.is_obsolete = is_obsolete;
 
         // Format 2 kept steps in the head, and the last record is the head that counts.
         add_steps(&mut steps, stored.records, Position::default());
         if steps.is_empty() {
             bytes.clear();
         }
-        batches.retain(|slot, batch| {
+        let is_in_log = |slot: &Slot, batch: &mut Stored| {
             slot.segment >= first_segment && (*slot < head.own_from || batch.position.tenure >= head.tenure)
-        });
+        };
+        batches.retain(is_in_log);
         let mut gap = Slot { segment: first_segment, index: 0 };
         while let Some(batch) =
             batches.get(&gap).filter(|batch| !is_obsolete && batch.position.tenure <= head.tenure)
@@ -181,6 +200,8 @@ impl<'a> Log<'a> {
                 false => Slot { index: gap.index + 1, ..gap },
             };
         }
+        // A batch that is taken as deleted is a gap, but its steps are saved like those behind it.
+        batches.extend(self.batches_taken_as_deleted().await?.extract_if(.., is_in_log));
         // Without a quorum of the log, a batch that is missing between two others may have been acknowledged.
         let may_be_missed = !is_obsolete
             && batches.range(gap..).next().is_some()
@@ -189,7 +210,8 @@ impl<'a> Log<'a> {
             self.amendment.doubts.push((Doubt::LogIncomplete, self.names.slot(gap.segment, gap.index)));
         }
         for (_, batch) in batches.range(gap..) {
-            add_steps(&mut cut_off, batch.records.clone(), batch.position);
+            let records = self.with_parts(batch).await?.unwrap_or_else(|| batch.records.clone());
+            add_steps(&mut cut_off, records, batch.position);
         }
         let head = v1::LogHead {
             tenure: self.survivors.new.epoch.0.max(last_tenure + 1),
@@ -225,6 +247,31 @@ impl<'a> Log<'a> {
         Ok((batches, slots_used))
     }
 
+    /// The batches that some disk has, and that count as deleted only because one later disk lacks them.
+    async fn batches_taken_as_deleted(&self) -> anyhow::Result<BTreeMap<Slot, Stored>> {
+        let (survivors, mut batches) = (self.survivors, BTreeMap::new());
+        for parity in 0..2 {
+            for first in (0..).step_by(KEYS_AT_ONCE) {
+                let keys =
+                    Vec::from_iter((first..).take(KEYS_AT_ONCE).map(|index| self.names.slot(parity, index)));
+                let all = Copies::read(&survivors.disks, &keys).await?;
+                for (index, copies) in (first..).zip(&all) {
+                    if survivors.choose(copies).await?.doubt == Some(Doubt::TakenAsDeleted)
+                        && let Some(row) = copies.versions().first()
+                        && let Some(bytes) = values::bytes(&survivors.disks, &row.key, &row.content).await?
+                        && let Ok(batch) = record::decode(&bytes)
+                    {
+                        batches.insert(Slot { segment: batch.segment, index }, batch);
+                    }
+                }
+                if all.iter().all(|copies| copies.versions().is_empty()) {
+                    break;
+                }
+            }
+        }
+        Ok(batches)
+    }
+
     /// The records of a batch with those of its overflow rows. `None` if one of these is lost.
     async fn with_parts(&mut self, batch: &Stored) -> anyhow::Result<Option<Vec<Record>>> {
         let mut records = Vec::new();
@@ -234,7 +281,10 @@ impl<'a> Log<'a> {
                 continue;
             };
             let Some((_, part)) = self.decode(std::slice::from_ref(name)).await?.pop().flatten() else {
-                self.amendment.doubts.push((Doubt::LogIncomplete, name.clone()));
+                let doubt = (Doubt::LogIncomplete, name.clone());
+                if !self.amendment.doubts.contains(&doubt) {
+                    self.amendment.doubts.push(doubt);
+                }
                 return Ok(None);
             };
             records.extend(part.records);
@@ -255,7 +305,7 @@ impl<'a> Log<'a> {
                 .row
                 .filter(|row| row.content != Content::Tombstone && !row.content.is_quarantined())
             {
-                Some(row) => values::bytes(&self.survivors.disks, &row).await?,
+                Some(row) => values::bytes(&self.survivors.disks, &row.key, &row.content).await?,
                 None => None,
             };
             let stored = bytes.as_deref().map(record::decode).transpose();
@@ -298,43 +348,72 @@ impl<'a> Log<'a> {
         stored: Content,
         has_moved_on: bool,
     ) -> anyhow::Result<()> {
-        let (mut base, mut edits) = (Some(stored.clone()), Vec::new());
-        for (_, redo) in steps {
-            match redo {
-                Redo::Put(content) => base = Some(content.clone()),
-                Redo::Overflow { name, .. } => base = self.overflow_row(name).await?,
-                Redo::Edit { edits: more, .. } => edits.extend_from_slice(more),
-            }
-        }
-        let doubt = match &base {
-            _ if matches!(steps, [(_, Redo::Put(content))] if *content == stored) => None,
+        let result = self.result(Doubt::NewerThanLog, key, steps, stored.clone()).await?;
+        let is_applied = matches!(steps, [(_, Redo::Put(content))] if *content == stored);
+        let has_only_edits = matches!(steps, [(_, Redo::Edit { .. }), ..]);
+        let doubt = match &result {
+            _ if is_applied => None,
             _ if has_moved_on => Some(Doubt::NewerThanLog),
-            Some(base) if self.survivors.is_readable(key, base, &edits).await? => None,
+            Some(it) if self.survivors.is_readable(key, &it.content, &it.edits).await? => None,
             _ => Some(Doubt::StepsUnusable),
         };
         if let Some(doubt) = doubt {
             self.put(exit_marker(key), voiding(steps));
             self.amendment.doubts.push((doubt, key.clone()));
+            // Edits alone give no value, since the version that they were made on is gone.
+            self.amendment.dropped.extend(result.filter(|_| has_moved_on && !has_only_edits));
             return Ok(());
         }
-        self.amendment.replayed_keys += 1;
+        if self.is_incomplete && !is_applied {
+            self.amendment.dropped.push(Dropped::whole(Doubt::LogIncomplete, key.clone(), stored));
+        }
+        let (base, edits) = result.map(|result| (result.content, result.edits)).unzip();
+        self.amendment.replayed.insert(key.clone(), edits.filter(|_| has_only_edits));
         if !key.database().is_hidden() {
             self.amendment.replayed_databases.insert(key.database());
         } else if let Some(content) = base.filter(|_| key.database() == Database::TRANSACTIONS) {
             let exit_marker = self.survivors.new_row(exit_marker(key), Content::string(voiding(steps), None));
             self.amendment.replayed_metadata.insert(key.clone(), Logged { content, exit_marker });
         }
-        if matches!(steps, [(_, Redo::Edit { .. }), ..]) && self.survivors.is_only_outdated(key.partition()) {
+        if has_only_edits && self.survivors.is_only_outdated(key.partition()) {
             self.amendment.doubts.push((Doubt::OlderThanLog, key.clone()));
         }
         Ok(())
+    }
+
+    /// Returns the value that a key's steps make of its `stored` content, as it is saved if they are dropped for this
+    /// `doubt`. Returns `None` if they rest on an overflow row that is lost.
+    async fn result(
+        &self,
+        doubt: Doubt,
+        key: &Key,
+        steps: &[(Position, Redo)],
+        stored: Content,
+    ) -> anyhow::Result<Option<Dropped>> {
+        let whole = |content| Dropped::whole(doubt, key.clone(), content);
+        let mut result = Some(whole(stored));
+        for (_, redo) in steps {
+            match (redo, &mut result) {
+                (Redo::Put(content), _) => result = Some(whole(content.clone())),
+                (Redo::Overflow { name, expires_at, .. }, _) => {
+                    result =
+                        self.overflow_row(name).await?.map(|content| whole(content.expiring(*expires_at)));
+                }
+                (Redo::Edit { edits, expires_at }, Some(result)) => {
+                    result.content = result.content.expiring(*expires_at);
+                    result.edits.extend_from_slice(edits);
+                }
+                (Redo::Edit { .. }, None) => {}
+            }
+        }
+        Ok(result)
     }
 
     async fn overflow_row(&self, name: &Key) -> anyhow::Result<Option<Content>> {
         let copies = Copies::read(&self.survivors.disks, std::slice::from_ref(name)).await?;
         let row = choose(self.survivors, &copies[0]).await?;
         let Some(row) = row.filter(|row| row.content != Content::Tombstone) else { return Ok(None) };
-        Ok(values::bytes(&self.survivors.disks, &row)
+        Ok(values::bytes(&self.survivors.disks, &row.key, &row.content)
             .await?
             .map(|bytes| row.content.with_bytes(bytes.into())))
     }

@@ -6,10 +6,12 @@
 //!         versions     which version of a key stays; `values` checks its pieces and pages
 //!         log          which logged steps the next frontend may replay
 //!         layout       under which numbers clients find the databases; `metadata` is what else one partition holds
+//!         doubtful     the files with the values that are dropped, although that may be wrong
 //!         plan         the order of the steps; `merge` walks a partition, `space` guards the disks, and `report` tells of it
 //! ```
 
 mod disk;
+mod doubtful;
 mod layout;
 mod log;
 mod merge;
@@ -26,7 +28,7 @@ mod values;
 mod versions;
 
 use std::io::IsTerminal;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,7 +37,7 @@ use tercet_cli::args::PlaceArgs;
 use tercet_cli::datadir::DataDir;
 use tercet_cli::output;
 use tercet_cli::text_file::read_text;
-use tercet_common::{ClusterIdentity, PARTITIONS, WorkerId};
+use tercet_common::{ClusterIdentity, PARTITIONS, UnixMillis, WorkerId};
 use tercet_worker::store::{StoreError, examine, rebuild_records};
 
 use self::disk::Disk;
@@ -86,6 +88,10 @@ pub(crate) struct RecoverArgs {
     /// Stop copying when only this much of a disk is free, or a quarter of a small disk; 0 checks nothing
     #[arg(long, value_name = "SIZE", default_value = "1GiB", value_parser = tercet_cli::units::bytes)]
     disk_reserve_bytes: usize,
+    /// Where to save the values that are dropped in doubt [default: the data directory if that is recovered, and
+    /// otherwise the current directory]
+    #[arg(long, value_name = "DIR")]
+    save_in: Option<PathBuf>,
     /// How many keys to name for each kind of doubt
     #[arg(long, value_name = "N", default_value_t = 10)]
     keys: usize,
@@ -120,13 +126,13 @@ pub(crate) fn run(args: &RecoverArgs) -> anyhow::Result<()> {
         let names = (1..).map(|nth| format!("--postgres number {nth}"));
         sources.extend(names.zip(args.postgres.clone()).map(direct));
         if !sources.is_empty() {
-            return Box::pin(recover(args, &sources, &progress)).await;
+            return Box::pin(recover(args, &sources, Path::new("."), &progress)).await;
         }
+        let dir = DataDir::locate(args.place.data_dir.as_deref())?;
         let recover = async |databases: Vec<_>| {
             let sources = Vec::from_iter(databases.into_iter().map(direct));
-            Box::pin(recover(args, &sources, &progress)).await
+            Box::pin(recover(args, &sources, dir.root(), &progress)).await
         };
-        let dir = DataDir::locate(args.place.data_dir.as_deref())?;
         Box::pin(with_databases(&dir, args.postgres_bin.as_deref(), &progress, recover)).await
     });
     progress.finish();
@@ -135,7 +141,13 @@ pub(crate) fn run(args: &RecoverArgs) -> anyhow::Result<()> {
     result
 }
 
-async fn recover(args: &RecoverArgs, sources: &[Source], progress: &Progress) -> anyhow::Result<()> {
+/// Recovers the cluster of these databases. The doubtful keys are saved in `home`, unless `args` names another place.
+async fn recover(
+    args: &RecoverArgs,
+    sources: &[Source],
+    home: &Path,
+    progress: &Progress,
+) -> anyhow::Result<()> {
     let show = |phase: Phase, done: usize| {
         let what = match phase {
             Phase::Survey => "read",
@@ -148,7 +160,7 @@ async fn recover(args: &RecoverArgs, sources: &[Source], progress: &Progress) ->
     };
     let founding = Founding { identity: ClusterIdentity(rand::random()), zones: args.zones.clone() };
     let mut rebuilt = Vec::new();
-    let (plan, report) = loop {
+    let (plan, mut report) = loop {
         let disks = open_all(args, sources, progress).await?;
         let plan = Plan::new(disks.clone(), &founding).await?;
         let error = match plan.survey(args.keys, &show).await {
@@ -165,13 +177,22 @@ async fn recover(args: &RecoverArgs, sources: &[Source], progress: &Progress) ->
         plan.close().await;
     };
     progress.finish();
+    // Each run has a directory of its own, because a second run no longer finds what the first has deleted.
+    let name = format!("doubtful-keys-{}", output::timestamp(UnixMillis::now()).replace(':', ""));
+    report.save_doubtful_keys_in(&std::path::absolute(args.save_in.as_deref().unwrap_or(home))?.join(name));
     output::print(&report);
     report.check_space()?;
     if !args.dry_run {
         confirm(args, "Recover? This cannot be undone.")?;
+        let saved = plan.save_doubtful_keys(&report).await;
+        let saved = saved.context("nothing is changed; name another place with --save-in")?;
+        saved.iter().for_each(|file| progress.say(&file.to_string()));
         plan.carry_out(&show).await.context("the recovery is not finished; run the command again")?;
         progress.finish();
         progress.say("Recovered. Start these workers, and then every frontend afresh.");
+        if !saved.is_empty() {
+            progress.say(doubtful::ADVICE);
+        }
     }
     plan.close().await;
     Ok(())

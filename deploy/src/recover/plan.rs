@@ -1,5 +1,7 @@
 //! The steps of a recovery, in an order that may be interrupted anywhere.
 //!
+//! First, the values that are dropped in doubt are saved in files. Then:
+//!
 //! 1. Every disk is marked, which keeps its worker from starting. No row has changed until all are.
 //! 2. The keys are copied. A version only ever replaces an older one here, so a second run may have any other disks.
 //! 3. Every mark is sealed with the list of these disks. The steps that follow delete rows, and write some that
@@ -16,12 +18,13 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tercet_common::{PartitionId, RingConfig};
 
 use super::disk::{Disk, Seal};
+use super::doubtful::Saved;
 use super::layout::{self, Census};
 use super::merge::Walk;
 use super::report::{Findings, Report};
@@ -101,6 +104,17 @@ impl Plan {
         findings.add_layout(layout::repair(survivors, &logs, &census.into_inner()).await?);
         findings.add_rooms(&survivors.disks, join_all(survivors.disks.iter().map(Disk::room)).await);
         Ok(Report::Findings(Box::new(findings)))
+    }
+
+    /// Saves the values that the recovery would drop in doubt, in the directory that `report` names. Call it before
+    /// [`Self::carry_out`].
+    pub(super) async fn save_doubtful_keys(&self, report: &Report) -> anyhow::Result<Vec<Saved>> {
+        let (Self::Recover(survivors), Report::Findings(findings)) = (self, report) else {
+            return Ok(Vec::new());
+        };
+        let Some(dir) = &findings.doubtful_keys_dir else { return Ok(Vec::new()) };
+        let saved = findings.doubtful.save(survivors, dir).await;
+        saved.with_context(|| format!("saving the doubtful keys in {}", dir.display()))
     }
 
     pub(super) async fn carry_out(&self, tell: Tell<'_>) -> anyhow::Result<()> {

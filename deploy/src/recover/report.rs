@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
 use comfy_table::{Table, presets};
@@ -12,6 +13,7 @@ use tercet_cli::output::timestamp;
 use tercet_common::{Database, Key, PARTITIONS, PartitionId, WorkerId};
 
 use super::disk::Disk;
+use super::doubtful::Doubtful;
 use super::layout::{Repair, Selectable};
 use super::log::Amendment;
 use super::metadata::{Fate, Metadata};
@@ -36,14 +38,12 @@ pub(super) enum Doubt {
 }
 
 impl Doubt {
-    fn explanation(self) -> &'static str {
+    pub(super) fn explanation(self) -> &'static str {
         match self {
             Self::TakenAsDeleted => {
                 "Keys that count as deleted, because one later disk lacks them and has collected tombstones"
             }
-            Self::MayBeDeleted => {
-                "Keys that stay, although most replicas lack them and may have deleted them"
-            }
+            Self::MayBeDeleted => "Keys that stay, although replicas lack them and may have deleted them",
             Self::OlderVersion => {
                 "Keys that may go back to an older version, because another is damaged or incomplete"
             }
@@ -78,6 +78,13 @@ impl Report {
     pub(super) fn of_last_step(disks: &[Disk]) -> Self {
         let unfinished = disks.iter().filter(|disk| disk.recovery.is_some());
         Self::LastStep { unfinished: unfinished.map(|disk| disk.worker.clone()).collect() }
+    }
+
+    /// Chooses `dir` for the values that the recovery drops in doubt, if there are any.
+    pub(super) fn save_doubtful_keys_in(&mut self, dir: &Path) {
+        if let Self::Findings(findings) = self {
+            findings.doubtful_keys_dir = (!findings.doubtful.is_empty()).then(|| dir.to_owned());
+        }
     }
 
     /// Fails if the merged data will not fit on some disk.
@@ -115,6 +122,10 @@ pub(super) struct Findings {
     pub(super) partitions_without_quorum: usize,
     partitions_outdated: usize,
     pub(super) doubts: BTreeMap<Doubt, Doubted>,
+    /// The directory in which the values that are dropped in doubt are saved, or `None` if there are none.
+    pub(super) doubtful_keys_dir: Option<PathBuf>,
+    #[serde(skip)]
+    pub(super) doubtful: Doubtful,
     #[serde(skip)]
     named_keys_max: usize,
 }
@@ -184,11 +195,13 @@ impl Findings {
             databases: Vec::new(),
             flushed_keys: 0,
             metadata: survivors.metadata_fates(),
-            replayed_keys: logs.iter().map(|log| log.replayed_keys).sum(),
+            replayed_keys: logs.iter().map(|log| log.replayed.len()).sum(),
             partitions_lost: usize::from(PARTITIONS) - held.len(),
             partitions_without_quorum: held.iter().filter(|id| whole(**id) < survivors.quorum(**id)).count(),
             partitions_outdated: held.iter().filter(|id| survivors.is_only_outdated(**id)).count(),
             doubts: BTreeMap::new(),
+            doubtful_keys_dir: None,
+            doubtful: Doubtful::of(logs),
             named_keys_max,
         };
         logs.iter().flat_map(|log| &log.doubts).for_each(|(doubt, key)| findings.doubt(*doubt, Some(key)));
@@ -208,12 +221,14 @@ impl Findings {
             worker.newest += u64::from(kept.is_some_and(|row| held.is(row)));
             worker.damaged_rows += u64::from(matches!(held, Held::Damaged(_)));
         }
+        self.doubtful.note(copies, choice);
         if let Some(doubt) = choice.doubt {
             self.doubt(doubt, copies.key.as_ref());
         }
     }
 
-    pub(super) fn add_layout(&mut self, Repair { databases, flushed_keys, fates, .. }: Repair) {
+    pub(super) fn add_layout(&mut self, Repair { databases, flushed_keys, fates, shown, .. }: Repair) {
+        self.doubtful.layout = shown;
         self.keys = databases.iter().map(|database| database.keys).sum();
         (self.databases, self.flushed_keys) = (databases, flushed_keys);
         for (metadata, fate) in fates {
@@ -374,6 +389,13 @@ impl fmt::Display for Findings {
             if *count > self.named_keys_max {
                 writeln!(f, "    (--keys {count} names all)")?;
             }
+        }
+        if let Some(dir) = &self.doubtful_keys_dir {
+            writeln!(
+                f,
+                "The values that are dropped in doubt are saved first, in {}, as files that `tercet import` loads.",
+                dir.display()
+            )?;
         }
         let members = list(self.workers.iter().map(|worker| &worker.id));
         write!(

@@ -1,5 +1,6 @@
 //! Recoveries on memory disks.
 
+mod doubtful;
 mod interruptions;
 mod lost_records;
 mod space;

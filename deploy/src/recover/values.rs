@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tercet_common::damage::PieceCopies;
 use tercet_common::pages::{self, Pager, Source};
 use tercet_common::value::Open;
-use tercet_common::{Body, Content, Incarnation, Key, Piece, Row};
+use tercet_common::{Body, Content, Incarnation, Key, Piece, Row, Value};
 use tercet_worker::store::PieceOf;
 use tokio::runtime::Handle;
 
@@ -46,10 +46,10 @@ pub(super) async fn has_pieces(disks: &[Disk], key: &Key, content: &Content) -> 
     Ok(true)
 }
 
-/// The bytes of a row, wherever they lie. `None` if some are lost.
-pub(super) async fn bytes(disks: &[Disk], row: &Row) -> anyhow::Result<Option<Vec<u8>>> {
-    let mut bytes = row.content.inline_data().to_vec();
-    for at in row.content.body().into_iter().flat_map(|body| pieces(&row.key, body)) {
+/// The bytes of a key's content, wherever they lie. `None` if some are lost.
+pub(super) async fn bytes(disks: &[Disk], key: &Key, content: &Content) -> anyhow::Result<Option<Vec<u8>>> {
+    let mut bytes = content.inline_data().to_vec();
+    for at in content.body().into_iter().flat_map(|body| pieces(key, body)) {
         let Some(piece) = piece(disks, at).await? else { return Ok(None) };
         bytes.extend_from_slice(&piece.data);
     }
@@ -79,10 +79,42 @@ impl Survivors {
         content: &Content,
         edits: &[u8],
     ) -> anyhow::Result<bool> {
+        if content.root().is_some() {
+            return Ok(self.with_pages(key, content, edits, |open| open.read_all_pages()).await?.is_some());
+        }
+        let fits = edits.is_empty() || content.replayed(edits).is_none_or(|edited| !edited.is_quarantined());
+        Ok(fits && has_pieces(&self.disks, key, content).await?)
+    }
+
+    /// Reads a whole value into memory, and applies these logged edits. Returns `None` for a tombstone, and for a value
+    /// that is not [readable](Self::is_readable).
+    pub(super) async fn load(
+        &self,
+        key: &Key,
+        content: &Content,
+        edits: &[u8],
+    ) -> anyhow::Result<Option<Value>> {
+        if content.root().is_some() {
+            return self.with_pages(key, content, edits, |open| open.value().clone().loaded()).await;
+        }
+        let Some(data_type) = content.data_type() else { return Ok(None) };
+        let Some(data) = bytes(&self.disks, key, content).await? else { return Ok(None) };
+        let open = Open::decode(data_type, &data.into());
+        let open = if edits.is_empty() { open } else { open.and_then(|open| open.edited(edits)) };
+        Ok(open.ok().map(|open| open.value().clone()))
+    }
+
+    /// Runs `read` on the value whose root is `content`, with these edits applied. Returns `None` if a page is lost or
+    /// damaged, or if the edits do not fit.
+    async fn with_pages<T: Send + 'static>(
+        &self,
+        key: &Key,
+        content: &Content,
+        edits: &[u8],
+        read: fn(Open) -> T,
+    ) -> anyhow::Result<Option<T>> {
         let Some((root, data_type)) = content.root().cloned().zip(content.data_type()) else {
-            let fits =
-                edits.is_empty() || content.replayed(edits).is_none_or(|edited| !edited.is_quarantined());
-            return Ok(fits && has_pieces(&self.disks, key, content).await?);
+            return Ok(None);
         };
         let source = Arc::new(Pages {
             disks: self.disks.clone(),
@@ -91,11 +123,9 @@ impl Survivors {
         });
         let (pager, key, edits) =
             (Pager::new(Incarnation(0), PAGE_CACHE_BYTES, source.clone()), key.clone(), edits.to_vec());
-        let read = move || {
-            Open::from_root(&pager, &key, data_type, &root)?.edited(&edits).map(|open| open.read_all_pages())
-        };
+        let read = move || Open::from_root(&pager, &key, data_type, &root)?.edited(&edits).map(read);
         let outcome = tokio::task::spawn_blocking(|| pages::blocking(read)).await?;
-        source.error.lock().take().map_or(Ok(outcome == Ok(Ok(()))), Err)
+        source.error.lock().take().map_or(Ok(outcome.ok().and_then(Result::ok)), Err)
     }
 }
 
@@ -113,7 +143,7 @@ impl Source for Pages {
             let mut pages = Vec::new();
             for copies in Copies::read(&self.disks, &keys).await? {
                 pages.push(match copies.page() {
-                    Some(row) => bytes(&self.disks, row).await?.unwrap_or_default().into(),
+                    Some(row) => bytes(&self.disks, &row.key, &row.content).await?.unwrap_or_default().into(),
                     None => Bytes::new(),
                 });
             }

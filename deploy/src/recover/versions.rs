@@ -4,9 +4,11 @@
 use std::cmp::Reverse;
 
 use tercet_common::{Ballot, Content, Database, Key, Row, RowId};
+use tercet_core::transactions::names::is_exit_marker;
 use tercet_worker::store::{Damage, StoreError};
 
 use super::disk::Disk;
+use super::log;
 use super::report::Doubt;
 use super::survivors::Survivors;
 
@@ -74,6 +76,14 @@ pub(super) fn is_client_key(row: &Row) -> bool {
     !row.key.database().is_hidden() && row.content != Content::Tombstone
 }
 
+/// Whether a key stays if its deletion is in doubt. That holds for the cluster's own data, such as users and functions,
+/// which no import could bring back. The log's records and receipts are deleted all the time, and would do harm.
+fn stays_in_doubt(key: &Key) -> bool {
+    let is_transient =
+        log::is_part_of_log(key) || is_exit_marker(key) || key.database() == Database::RECEIPTS;
+    key.database().is_hidden() && !is_transient
+}
+
 impl Copies {
     /// Reads `keys` from every disk, and returns their copies in the order of the keys.
     pub(super) async fn read(disks: &[Disk], keys: &[Key]) -> anyhow::Result<Vec<Self>> {
@@ -109,7 +119,7 @@ impl Copies {
     }
 
     /// The intact versions, newest first. Copies without checksums may differ, and then the majority's comes first.
-    fn versions(&self) -> Vec<&Row> {
+    pub(super) fn versions(&self) -> Vec<&Row> {
         let mut rows = Vec::from_iter(self.held.iter().filter_map(Held::row));
         rows.sort_by_key(|row| Reverse((row.ballot, row.checksum.is_some(), self.holders(row))));
         rows.dedup_by_key(|row| row.ballot);
@@ -151,9 +161,9 @@ impl Survivors {
         versions.retain(|row| row.ballot >= flush);
 
         let witnesses = self.witnesses_of_deletion(copies, newest);
-        if witnesses > 0 {
-            let is_certain = witnesses >= self.quorum(partition)
-                || versions.first().is_some_and(|row| row.content == Content::Tombstone);
+        let is_certain = witnesses >= self.quorum(partition)
+            || versions.first().is_some_and(|row| row.content == Content::Tombstone);
+        if witnesses > 0 && (is_certain || !copies.key.as_ref().is_some_and(stays_in_doubt)) {
             return Ok(Choice { row: None, doubt: (!is_certain).then_some(Doubt::TakenAsDeleted) });
         }
         for &row in &versions {
@@ -162,7 +172,7 @@ impl Survivors {
                     row.ballot < newest || has_unknown_ballot && copies.holders(row) < self.quorum(partition);
                 // A collection skips a tombstone that one replica has missed, and takes it later at the same threshold.
                 let may_be_deleted = row.content != Content::Tombstone
-                    && self.lacking(copies, newest).count() >= self.quorum(partition);
+                    && (witnesses > 0 || self.lacking(copies, newest).count() >= self.quorum(partition));
                 let doubt =
                     is_older.then_some(Doubt::OlderVersion).or(may_be_deleted.then_some(Doubt::MayBeDeleted));
                 return Ok(Choice { row: Some(row.clone()), doubt });

@@ -1,0 +1,162 @@
+//! Saves the values that a recovery drops although that may be wrong, so that `tercet import` can bring them back. Each
+//! kind of doubt gets an RDB file of its own, because an operator may want the keys of one kind and not of another.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::fs::{DirBuilder, File};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use tercet_common::{Content, Key, PartitionId};
+use tercet_coordinator::databases::numbering::Layout;
+use tercet_session::rdb_writer::Writer;
+
+use super::layout::selected_as;
+use super::log::Amendment;
+use super::merge::Walk;
+use super::report::Doubt;
+use super::survivors::Survivors;
+use super::versions::{Choice, Copies};
+
+pub(super) const ADVICE: &str = "To bring saved keys back, run `tercet import FILE` before applications write: it replaces \
+    keys of the same name. `tercet import FILE --verify` lists the keys that it would change.";
+
+/// A value that the recovery drops: `content` with these logged `edits`, and the doubt about dropping it.
+#[derive(Clone)]
+pub(super) struct Dropped {
+    doubt: Doubt,
+    key: Key,
+    pub(super) content: Content,
+    pub(super) edits: Vec<u8>,
+}
+
+impl Dropped {
+    pub(super) fn whole(doubt: Doubt, key: Key, content: Content) -> Self {
+        Self { doubt, key, content, edits: Vec::new() }
+    }
+}
+
+/// The places of the clients' values that a recovery drops in doubt, as its survey has found them.
+#[derive(Default)]
+pub(super) struct Doubtful {
+    /// The partitions in which keys are taken as deleted. Their rows are read again, since there can be any number.
+    partitions: BTreeSet<PartitionId>,
+    logged: Vec<Dropped>,
+    /// The [replayed keys](Amendment::replayed) of all logs.
+    replayed: BTreeMap<Key, Option<Vec<u8>>>,
+    /// The new cluster's layout, which gives each key the number of its database in the files.
+    pub(super) layout: Layout,
+}
+
+/// A complete file of saved keys.
+pub(super) struct Saved {
+    pub(super) doubt: Doubt,
+    pub(super) path: PathBuf,
+    keys: u64,
+}
+
+impl fmt::Display for Saved {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {} saved in {}", self.doubt.explanation(), self.keys, self.path.display())
+    }
+}
+
+impl Doubtful {
+    pub(super) fn of(logs: &[Amendment]) -> Self {
+        let is_value = |it: &&Dropped| !it.key.database().is_hidden() && it.content != Content::Tombstone;
+        let logged = logs.iter().flat_map(|log| &log.dropped).filter(is_value).cloned().collect();
+        Self {
+            logged,
+            replayed: logs.iter().flat_map(|log| log.replayed.clone()).collect(),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn note(&mut self, copies: &Copies, choice: &Choice) {
+        if is_taken_as_deleted(copies, choice) {
+            self.partitions.insert(copies.id.partition);
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.partitions.is_empty() && self.logged.is_empty()
+    }
+
+    /// Writes the files into the new directory `dir`, which only its owner may read, and makes them durable.
+    pub(super) async fn save(&self, survivors: &Survivors, dir: &Path) -> anyhow::Result<Vec<Saved>> {
+        let parent = dir.parent().unwrap_or(dir);
+        std::fs::create_dir_all(parent)?;
+        DirBuilder::new().mode(0o700).create(dir)?;
+        let mut files = Files { survivors, doubtful: self, dir, open: BTreeMap::new() };
+        for &partition in &self.partitions {
+            let mut walk = Walk::new(survivors, partition);
+            while let Some(stretch) = walk.next().await? {
+                for (copies, _) in
+                    stretch.iter().filter(|(copies, choice)| is_taken_as_deleted(copies, choice))
+                {
+                    files.add_newest(copies).await?;
+                }
+            }
+        }
+        for dropped in &self.logged {
+            files.add(dropped).await?;
+        }
+        let finish = |(writer, saved): (Writer, Saved)| writer.finish().map(|()| saved);
+        let saved = files.open.into_values().map(finish).collect::<Result<_, _>>()?;
+        [dir, parent].into_iter().try_for_each(|dir| File::open(dir)?.sync_all())?;
+        Ok(saved)
+    }
+}
+
+fn is_taken_as_deleted(copies: &Copies, choice: &Choice) -> bool {
+    choice.doubt == Some(Doubt::TakenAsDeleted)
+        && copies.database().is_some_and(|database| !database.is_hidden())
+}
+
+/// The files that are being written. Each is created with its first key.
+struct Files<'a> {
+    survivors: &'a Survivors,
+    doubtful: &'a Doubtful,
+    dir: &'a Path,
+    open: BTreeMap<Doubt, (Writer, Saved)>,
+}
+
+impl Files<'_> {
+    /// Adds the newest complete version of a key that is taken as deleted, with the edits that the log has for it.
+    async fn add_newest(&mut self, copies: &Copies) -> anyhow::Result<()> {
+        let flush = self.survivors.flush(copies.id.partition);
+        let versions = copies.versions().into_iter();
+        for row in versions.take_while(|row| row.content != Content::Tombstone && !row.is_flushed_by(flush)) {
+            let edits = match self.doubtful.replayed.get(&row.key) {
+                // The log has a later value or a deletion, which an import must not undo.
+                Some(None) => break,
+                edits => edits.cloned().flatten().unwrap_or_default(),
+            };
+            let stored = Dropped::whole(Doubt::TakenAsDeleted, row.key.clone(), row.content.clone());
+            if self.add(&Dropped { edits, ..stored }).await? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds a value to the file of its doubt. Returns `false` if it is incomplete, or its database is flushed.
+    async fn add(&mut self, Dropped { doubt, key, content, edits }: &Dropped) -> anyhow::Result<bool> {
+        let Some(database) = selected_as(&self.doubtful.layout, key.database()) else { return Ok(false) };
+        let Some(value) = self.survivors.load(key, content, edits).await? else { return Ok(false) };
+        let (writer, saved) = match self.open.entry(*doubt) {
+            Entry::Occupied(open) => open.into_mut(),
+            Entry::Vacant(missing) => {
+                // The file is named like the doubt in the report's JSON.
+                let name = serde_json::to_value(doubt)?;
+                let path = self.dir.join(name.as_str().unwrap_or_default()).with_extension("rdb");
+                missing
+                    .insert((Writer::new(File::create_new(&path)?)?, Saved { doubt: *doubt, path, keys: 0 }))
+            }
+        };
+        writer.key(database.into(), key.as_bytes(), &value, content.expires_at())?;
+        saved.keys += 1;
+        Ok(true)
+    }
+}

@@ -1,0 +1,141 @@
+//! What a recovery does with the keys whose fate is in doubt.
+
+use std::fs::File;
+
+use tercet_core::transactions::names;
+use tercet_formats::{Entry, Input, Record as Saved, rdb};
+
+use super::*;
+
+/// Saves the doubtful keys, finishes the recovery, and returns the keys that an import reads from each file.
+async fn recover_and_read(rig: &mut Rig) -> BTreeMap<Doubt, Vec<Saved>> {
+    let (plan, dir) = (rig.plan().await.unwrap(), tempfile::tempdir().unwrap());
+    let mut report = plan.survey(0, &|_, _| ()).await.unwrap();
+    report.save_doubtful_keys_in(&dir.path().join("saved"));
+    let files = plan.save_doubtful_keys(&report).await.unwrap();
+    assert_eq!(report.to_string().contains("`tercet import`"), !files.is_empty());
+    assert!(files.is_empty() || plan.save_doubtful_keys(&report).await.is_err(), "no file is overwritten");
+    drop(plan);
+    rig.finish().await;
+    let read = |path| {
+        let (mut input, mut keys) = (Input::new(File::open(path).unwrap()), Vec::new());
+        let mut reader = rdb::Reader::new(&mut input, usize::MAX).unwrap();
+        while let Some(entry) = reader.entry().unwrap() {
+            if let Entry::Record(record) = entry {
+                keys.push(*record);
+            }
+        }
+        keys.sort_by(|a, b| a.key.cmp(&b.key));
+        keys
+    };
+    files.into_iter().map(|file| (file.doubt, read(file.path))).collect()
+}
+
+fn strings(keys: &[Saved]) -> Vec<(&[u8], Bytes)> {
+    keys.iter().map(|saved| (&saved.key[..], saved.value.string().unwrap())).collect()
+}
+
+#[tokio::test]
+async fn keys_that_are_taken_as_deleted_are_saved_whole() {
+    let (mut rig, end) = (Rig::new(3).await, Some(UnixMillis(4_000_000_000_000)));
+    let (root, pages) = paged("{t}hash", 1);
+    for (page, content) in pages {
+        rig.put(&[0, 1], page, 1, content).await;
+    }
+    rig.put(&[0, 1], key("{t}hash"), 2, root).await;
+    rig.put(&[0], key("{t}string"), 1, text("old")).await;
+    rig.put(&[1], key("{t}string"), 3, Content::string("new", end)).await;
+    rig.put(&[0, 1], key("{t}third").within(Database::new(3).unwrap()), 1, text("v")).await;
+    rig.put(&[0], key("{t}deleted"), 1, text("v")).await;
+    rig.put(&[1], key("{t}deleted"), 4, Content::Tombstone).await;
+    rig.put(ALL, key("{t}stays"), 1, text("v")).await;
+    rig.put(&[0, 1], key("{t}flushed").within(Database::new(16_383).unwrap()), 1, text("v")).await;
+    rig.put(&[0, 1], key("{t}logged"), 1, text("old")).await;
+    rig.put_head(ALL, 0).await;
+    rig.put_batch(ALL, 0, vec![set("{t}logged")]).await;
+    // The log is as recent as the collection, so it is replayed.
+    rig.put(ALL, key("{t}latest"), 6, text("v")).await;
+    rig.collect(&[2], "t", 5).await;
+
+    let saved = recover_and_read(&mut rig).await;
+    let [hash, string, third] = &saved[&Doubt::TakenAsDeleted][..] else { panic!("{saved:?}") };
+    assert!(matches!(&hash.value, Value::Hash(fields) if fields.len(UnixMillis(0)) == 200));
+    assert_eq!((string.value.string(), string.expires_at), (Some("new".into()), end));
+    assert_eq!([hash, string, third].map(|saved| saved.database), [0, 0, 3]);
+    assert_eq!((saved.len(), rig.get(&key("{t}string"))), (1, None));
+}
+
+#[tokio::test]
+async fn the_values_on_both_sides_of_a_gap_in_the_log_are_saved() {
+    let mut rig = Rig::new(3).await;
+    rig.put_head(ALL, 3).await;
+    rig.put(ALL, key("set back"), 1, text("stored")).await;
+    rig.put_batch(ALL, 0, vec![set("set back"), set("new")]).await;
+    rig.put_batch(ALL, 2, vec![set("behind"), step("deleted", Action::Delete(true))]).await;
+
+    let saved = recover_and_read(&mut rig).await;
+    assert_eq!(strings(&saved[&Doubt::BehindGap]), [(&b"behind"[..], "logged".into())]);
+    assert_eq!(strings(&saved[&Doubt::LogIncomplete]), [(&b"set back"[..], "stored".into())]);
+}
+
+#[tokio::test]
+async fn a_batch_of_the_log_that_is_taken_as_deleted_is_saved() {
+    let mut rig = Rig::new(3).await;
+    rig.put_head(ALL, 0).await;
+    rig.put_batch(&[0, 1], 0, vec![set("missed")]).await;
+    rig.collect(&[2], &format!("{{{}}}", tag_of(LOG.partition())), 5).await;
+    assert_eq!(
+        strings(&recover_and_read(&mut rig).await[&Doubt::BehindGap]),
+        [(&b"missed"[..], "logged".into())]
+    );
+}
+
+#[tokio::test]
+async fn values_that_the_log_of_a_single_disk_overwrites_are_saved() {
+    let mut rig = Rig::new(3).await.only(&[0]);
+    rig.put_head(&[0], 0).await;
+    rig.put_batch(&[0], 0, vec![set("k")]).await;
+    rig.put(&[0], key("k"), 9, text("maybe newer")).await;
+    let saved = recover_and_read(&mut rig).await;
+    assert_eq!(strings(&saved[&Doubt::LogIncomplete]), [(&b"k"[..], "maybe newer".into())]);
+}
+
+#[tokio::test]
+async fn logged_values_that_a_later_disk_overrules_are_saved() {
+    let (mut rig, [overwritten, collected, _]) = beside_the_log(true).await;
+    let saved = recover_and_read(&mut rig).await;
+    let saved = strings(&saved[&Doubt::NewerThanLog]);
+    assert!([overwritten, collected].iter().all(|name| saved.contains(&(name.as_bytes(), "logged".into()))));
+}
+
+#[tokio::test]
+async fn the_clusters_own_data_stays_if_its_deletion_is_in_doubt() {
+    let mut rig = Rig::new(3).await;
+    for key in [names::users(), names::functions()] {
+        rig.put(&[0, 1], key.clone(), 1, text("v")).await;
+        rig.collect(&[2], &format!("{{{}}}", tag_of(key.partition())), 5).await;
+    }
+    assert!(recover_and_read(&mut rig).await.is_empty());
+    assert_eq!(
+        [names::users(), names::functions()].map(|key| rig.get(&key)),
+        [Some(text("v")), Some(text("v"))]
+    );
+}
+
+/// A worker that has lost its journal knows only an upper bound for its highest ballot, and has an outdated vector.
+#[tokio::test]
+async fn the_vector_of_a_disk_that_has_lost_its_journal_is_not_passed_on() {
+    let (mut rig, partition) = (Rig::new(3).await, key("k").partition());
+    let report = |highest, seen| PartitionChange {
+        highest: ballot(highest),
+        vector: VectorClock::new().with_dot(Incarnation(7), seen),
+        ..PartitionChange::none(partition)
+    };
+    rig.change(&[0], report(1 << 62, 3)).await;
+    rig.change(&[1], report(8, 8)).await;
+    rig.finish().await;
+    for nth in [1, 2] {
+        let (disk, PartitionChange { highest, vector, .. }) = (rig.disk(nth).await, report(8, 8));
+        assert_eq!((disk.record(partition).highest, &disk.record(partition).vector), (highest, &vector));
+    }
+}
