@@ -7,10 +7,15 @@ use redis::aio::MultiplexedConnection;
 
 use crate::support::{Cluster, eventually, turn};
 
+/// Connects once the frontend serves keys. One that has just started answers LOADING.
 async fn connect(path: &Path) -> MultiplexedConnection {
     let client = redis::Client::open(format!("redis+unix://{}?db=2", path.display())).unwrap();
     let config = redis::AsyncConnectionConfig::new().set_response_timeout(None).set_connection_timeout(None);
-    let attempt = async || client.get_multiplexed_async_connection_with_config(&config).await.ok();
+    let attempt = async || {
+        let mut connection = client.get_multiplexed_async_connection_with_config(&config).await.ok()?;
+        redis::cmd("EXISTS").arg("visits").exec_async(&mut connection).await.ok()?;
+        Some(connection)
+    };
     eventually("the socket is served", attempt).await
 }
 
