@@ -203,7 +203,7 @@ const SORTED_SETS: &[&str] = &[
     "ZRANDMEMBER <zset> [<few>|<few> WITHSCORES]",
     "ZRANGE <zset> (<index> <index>|<bound> <bound> BYSCORE [LIMIT <few> <few>]) [REV] [WITHSCORES]",
     "(ZRANGEBYSCORE|ZREVRANGEBYSCORE) <zset> <bound> <bound> [WITHSCORES] [LIMIT <few> <few>]",
-    "ZRANGESTORE <zset> <zset> (<index> <index>|<bound> <bound> BYSCORE) [REV] [LIMIT <few> <few>]",
+    "ZRANGESTORE <zset> <zset> (<index> <index> [LIMIT 0 <few>]|<bound> <bound> BYSCORE [LIMIT <few> <few>]) [REV]",
     "(ZRANK|ZREVRANK) <zset> <member> [WITHSCORE]",
     "ZREMRANGEBYRANK <zset> <index> <index>",
     "ZREVRANGE <zset> <index> <index> [WITHSCORES]",
