@@ -325,6 +325,10 @@ mutants! {
     PromoteUnchosen => "promote-unchosen",
     /// A promoted site keeps no changes for the other second sites of its former source.
     SiblingsUnkept => "siblings-unkept",
+    /// A demotion counts only the connected second sites when it chooses the one that may be promoted.
+    HeirOfConnected => "heir-of-connected",
+    /// A full second site takes writes that add data although its source has deleted nothing.
+    SiteIntoReserve => "site-into-reserve",
     /// A page of a copy is sent after the writes that have followed its watermark.
     PageAfterMark => "page-after-mark",
     /// The spool deletes frames that a second site has yet to read.

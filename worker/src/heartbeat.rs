@@ -87,10 +87,12 @@ impl DamageWatch {
     }
 }
 
-/// Probes once per `interval`, forever, and publishes each result.
+/// Probes once per `interval`, forever, and publishes each result. `reserve_bytes_max` is the setting
+/// `disk-reserve-bytes`.
 pub(crate) async fn probe(
     engine: Arc<Engine>,
     interval: Duration,
+    reserve_bytes_max: u64,
     beats: watch::Sender<v1::HeartbeatRequest>,
     heard: Arc<FrontendReports>,
     mut symptoms: Symptoms,
@@ -152,6 +154,7 @@ pub(crate) async fn probe(
                 write_backlog: stats.waiting_writes as u64,
                 disk_free_bytes: usage.disk.map_or(0, |disk| disk.free_bytes),
                 disk_total_bytes: usage.disk.map_or(0, |disk| disk.total_bytes),
+                disk_reserve_bytes: usage.disk.map_or(0, |disk| disk.reserve(reserve_bytes_max)),
                 pool_in_use: usage.pool_in_use as u32,
                 pool_size: usage.pool_size as u32,
                 read_only: stats.read_only,

@@ -175,7 +175,14 @@ impl Worker {
         until(
             &tasks,
             &stop,
-            heartbeat::probe(engine.clone(), config.heartbeat_interval, beats, heard, symptoms),
+            heartbeat::probe(
+                engine.clone(),
+                config.heartbeat_interval,
+                config.disk_reserve_bytes as u64,
+                beats,
+                heard,
+                symptoms,
+            ),
         );
         stop_on_error.disarm();
         Ok(Self { local_addr, metrics_addr, engine, server, stop_serving, stop, tasks })

@@ -3,15 +3,13 @@
 //!
 //! Each runs on a thread of its own, which goes on if its future is dropped.
 
-use std::time::Duration;
-
 use tercet_os::thread::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
 use crate::client::{Client, Server};
 pub use crate::follow::Event;
 use crate::live::Options;
-use crate::sites::Demotion;
+pub use crate::sites::Demotion;
 
 fn client(address: &str) -> anyhow::Result<Client> {
     Server::parse(address, None).map(Client::new)
@@ -31,8 +29,8 @@ pub async fn follow(
 }
 
 /// Runs `tercet demote` on the cluster at this address, and returns the command's last line.
-pub async fn demote(cluster: &str, force: bool, timeout: Duration) -> anyhow::Result<String> {
-    let (mut cluster, demotion) = (client(cluster)?, Demotion { force, allow_incomplete: false, timeout });
+pub async fn demote(cluster: &str, demotion: Demotion) -> anyhow::Result<String> {
+    let mut cluster = client(cluster)?;
     spawn_blocking(move || demotion.run(&mut cluster)).await?
 }
 

@@ -15,6 +15,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a follower may take to hear that its source is demoted.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);
 
+const UNCHANGED: &str = "nothing was changed, but --force demotes the cluster anyway";
+const DEMOTED: &str = "the cluster is demoted, which `tercet promote --force` undoes";
+
 /// Stop taking writes, and wait until the followers have the last one
 ///
 /// The cluster stays read-only through restarts. `tercet promote --force` undoes it. A demoted
@@ -28,17 +31,21 @@ pub struct DemoteArgs {
     cluster: ClusterAt,
 }
 
+// The options of `tercet demote`. A doc comment here would become the command's help.
 #[derive(clap::Args, Debug)]
-pub(crate) struct Demotion {
+pub struct Demotion {
     /// Stop taking writes even if followers are behind or missing, and do not wait for them
     #[arg(long)]
-    pub(crate) force: bool,
+    pub force: bool,
     /// Accept followers that were not sent some kinds of data
     #[arg(long)]
-    pub(crate) allow_incomplete: bool,
+    pub allow_incomplete: bool,
+    /// Do not wait for second sites that are not connected. They can catch up from this cluster later
+    #[arg(long)]
+    pub allow_absent: bool,
     /// How long to wait for the followers
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = units::duration)]
-    pub(crate) timeout: Duration,
+    pub timeout: Duration,
 }
 
 /// Let a cluster that follows another one take writes
@@ -63,7 +70,13 @@ struct Follower {
     lacks: String,
 }
 
-fn followers(cluster: &mut Client) -> anyhow::Result<Vec<Follower>> {
+struct Followers {
+    connected: Vec<Follower>,
+    /// The identities of the second sites that the cluster remembers, and that are not connected.
+    absent: Vec<String>,
+}
+
+fn followers(cluster: &mut Client) -> anyhow::Result<Followers> {
     let info = cluster.info("replication")?;
     let parse = |nth: usize| {
         let line = info.get(&format!("tercet_follower{nth}"))?;
@@ -73,7 +86,11 @@ fn followers(cluster: &mut Client) -> anyhow::Result<Vec<Follower>> {
         let id = rest.split(',').find_map(|field| field.strip_prefix("id=")).unwrap_or(name).to_owned();
         Some(Follower { name: name.to_owned(), id, is_loading, has_all: rest.contains("has_all=1"), lacks })
     };
-    Ok((0..).map_while(parse).collect())
+    let absent = |nth: usize| {
+        let line = info.get(&format!("tercet_absent_site{nth}"))?;
+        Some(line.strip_prefix("id=")?.split_once(',')?.0.to_owned())
+    };
+    Ok(Followers { connected: (0..).map_while(parse).collect(), absent: (0..).map_while(absent).collect() })
 }
 
 /// Returns the first of the `expected` followers that is missing from `present`. Followers that share an id are
@@ -91,20 +108,15 @@ impl Demotion {
     /// Runs `tercet demote`: makes the cluster refuse writes and, unless forced, waits until its followers have the
     /// last one. Returns the line to print.
     pub(crate) fn run(&self, cluster: &mut Client) -> anyhow::Result<String> {
-        const UNCHANGED: &str = "nothing was changed, but --force demotes the cluster anyway";
-        const DEMOTED: &str = "the cluster is demoted, which `tercet promote --force` undoes";
         if self.force {
             cluster.call::<()>(cmd("FOLLOW").arg("DEMOTE"))?;
             return Ok("the cluster takes no writes".to_owned());
         }
         let is_follower = cluster.info("replication")?.contains_key("tercet_source");
         ensure!(!is_follower, "this cluster is a follower itself; {UNCHANGED}");
-        let (expected, began) = (followers(cluster)?, Instant::now());
+        let (expected, began) = (self.await_followers(cluster)?, Instant::now());
         ensure!(!expected.is_empty(), "no follower is connected; {UNCHANGED}");
         self.check_complete(&expected, "nothing was changed")?;
-        if let Some(Follower { name, .. }) = expected.iter().find(|follower| follower.is_loading) {
-            bail!("the follower {name} is still loading its snapshot; {UNCHANGED}");
-        }
         // Release 0.5 knows only one kind of demotion.
         let is_unknown = |refusal: &Refusal| refusal.text.starts_with("wrong number of arguments");
         match cluster.call::<()>(cmd("FOLLOW").arg("DEMOTE").arg("PLANNED")) {
@@ -114,19 +126,41 @@ impl Demotion {
             outcome => outcome?,
         }
         loop {
-            let present = followers(cluster)?;
-            let Some(late) = present.iter().find(|it| !it.has_all).or(first_gone(&expected, &present)) else {
+            let Followers { connected: present, absent } = followers(cluster)?;
+            let late = present.iter().find(|it| !it.has_all).or(first_gone(&expected, &present));
+            let Some(late) = late.map(|it| &it.name).or(absent.first().filter(|_| !self.allow_absent)) else {
                 self.check_complete(&present, DEMOTED)?;
                 let names = Vec::from_iter(present.into_iter().map(|it| it.name)).join(", ");
+                let left =
+                    absent.iter().map(|site| format!(". The second site {site} is absent, and may lack it"));
                 return Ok(format!(
-                    "the cluster takes no writes, and its followers have the last one: {names}"
+                    "the cluster takes no writes, and its followers have the last one: {names}{}",
+                    String::from_iter(left)
                 ));
             };
-            ensure!(
-                began.elapsed() < self.timeout,
-                "the follower {} has not caught up; {DEMOTED}",
-                late.name
-            );
+            ensure!(began.elapsed() < self.timeout, "the follower {late} has not caught up; {DEMOTED}");
+            sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Waits until every second site is connected and every follower has its snapshot, while the cluster still takes
+    /// writes. Returns the connected followers.
+    fn await_followers(&self, cluster: &mut Client) -> anyhow::Result<Vec<Follower>> {
+        let began = Instant::now();
+        loop {
+            let Followers { connected, absent } = followers(cluster)?;
+            let loading = connected.iter().find(|follower| follower.is_loading);
+            let obstacle = match (absent.first().filter(|_| !self.allow_absent), loading) {
+                (Some(site), _) => format!(
+                    "the second site {site} is not connected: start its `tercet import --follow`, give it up with \
+                     FOLLOW FORGET {site}, or go on without it with --allow-absent; nothing was changed"
+                ),
+                (None, Some(Follower { name, .. })) => {
+                    format!("the follower {name} is still loading its snapshot; {UNCHANGED}")
+                }
+                (None, None) => return Ok(connected),
+            };
+            ensure!(began.elapsed() < self.timeout, obstacle);
             sleep(POLL_INTERVAL);
         }
     }

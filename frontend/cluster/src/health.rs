@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tercet_common::{PartitionId, WorkerIx};
+use tercet_hub::size_limit::ShortDisk;
 use tercet_membership::MembersView;
 use tercet_membership::beat::Report;
 
@@ -65,6 +66,13 @@ impl Cluster {
                 && !group.is_quorum(|worker| !is_gone(worker) && !is_short(worker))
         };
         let are_short = peers.iter().any(|peer| is_short(peer.ix)) && PartitionId::all().any(lacks_room);
+        let disks = peers.iter().filter(|peer| is_short(peer.ix) && !is_gone(peer.ix)).filter_map(|peer| {
+            let Report { disk_free_bytes, disk_reserve_bytes, .. } = report(peer.ix)?;
+            Some(ShortDisk { free_bytes: disk_free_bytes, reserve_bytes: disk_reserve_bytes })
+        });
+        let percent_left =
+            |disk: &ShortDisk| disk.free_bytes.saturating_mul(100).checked_div(disk.reserve_bytes);
+        *self.hub.size_limit().tightest_disk.lock() = disks.min_by_key(percent_left).unwrap_or_default();
         self.hub.size_limit().are_disks_short.store(are_short, Ordering::Relaxed);
     }
 

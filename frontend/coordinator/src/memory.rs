@@ -44,7 +44,7 @@ pub struct MemoryEngine {
     frozen_now: AtomicI64,
     failure: Mutex<Option<OpError>>,
     value_bytes_max: usize,
-    pub(super) databases: AtomicU16,
+    databases: AtomicU16,
 }
 
 #[derive(Default)]
@@ -117,6 +117,11 @@ impl MemoryEngine {
         let mut state = self.state.lock();
         state.late_puts += 1;
         state.put(key, content);
+    }
+
+    /// Changes the number of databases, as a restart with another setting `databases` does.
+    pub fn set_databases(&self, count: u16) {
+        self.databases.store(count, Ordering::SeqCst);
     }
 
     /// Stops the clock at `now`.

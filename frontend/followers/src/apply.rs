@@ -32,6 +32,17 @@ struct Draft {
     events: Vec<(usize, Event)>,
     /// Whether a hash with an expiring field was written.
     has_field_expiry: bool,
+    added_bytes: u64,
+}
+
+/// What the steps of a frame come to.
+pub(crate) struct Outcome {
+    pub(crate) changes: Vec<(Key, Change)>,
+    /// Whether the changes have a hash field that expires.
+    pub(crate) has_field_expiry: bool,
+    /// The size of the steps that need room on the disks: those that put a value, and the edits that do not shorten
+    /// theirs.
+    pub(crate) added_bytes: u64,
 }
 
 /// The keys of the steps before the first flush or swap.
@@ -39,13 +50,12 @@ pub(crate) fn leading_keys(steps: &[Received]) -> impl Iterator<Item = (&Key, &K
     steps.iter().map_while(|step| if let Received::Key(key, step) = step { Some((key, step)) } else { None })
 }
 
-/// Returns the changes to commit, and whether they have a hash field that expires. [`OpError::Damaged`] means that the
-/// steps do not fit the keys.
+/// Works out the changes to commit. [`OpError::Damaged`] means that the steps do not fit the keys.
 pub(crate) async fn run(
     transaction: &mut Transaction,
     mut steps: &[Received],
     rules: Rules,
-) -> Result<(Vec<(Key, Change)>, bool), CommitError> {
+) -> Result<Outcome, CommitError> {
     let (mut draft, mut notices, classes) = (Draft::default(), Vec::new(), transaction.hub().event_classes());
     while let Some(step) = steps.first() {
         let mut done = 1;
@@ -66,6 +76,7 @@ pub(crate) async fn run(
                 let placed = Vec::from_iter(leading_keys(steps).map(|(key, step)| Placed {
                     at: transaction.place_of(key).expect("it was just locked"),
                     stored: transaction.get(key).cloned(),
+                    row_bytes: Row::weight_of(key, 0),
                     // A follower lets its hidden keys expire by its own clock.
                     may_be_absent: rules.skips_absent || key.database().is_hidden(),
                     step: step.clone(),
@@ -85,7 +96,11 @@ pub(crate) async fn run(
         .contents
         .into_iter()
         .map(|(at, content)| (transaction.keys()[at].clone(), Change::Write(content)));
-    Ok((changes.collect(), draft.has_field_expiry))
+    Ok(Outcome {
+        changes: changes.collect(),
+        has_field_expiry: draft.has_field_expiry,
+        added_bytes: draft.added_bytes,
+    })
 }
 
 /// A step for one key, with the key's index in the transaction and the stored version that the transaction has
@@ -93,16 +108,22 @@ pub(crate) async fn run(
 struct Placed {
     at: usize,
     stored: Option<Arc<Row>>,
+    /// The size of the key's row without its value.
+    row_bytes: usize,
     may_be_absent: bool,
     step: KeyStep,
 }
 
 impl Draft {
-    fn change(mut self, Placed { at, stored, may_be_absent, step }: Placed) -> Result<Self, Damaged> {
+    fn change(
+        mut self,
+        Placed { at, stored, row_bytes, may_be_absent, step }: Placed,
+    ) -> Result<Self, Damaged> {
         let earlier = self.contents.remove(&at);
         let (value, expires_at, is_edit) = match step {
             KeyStep::Delete => return Ok(self.with(at, Content::Tombstone, Event::DEL)),
             KeyStep::Put { data_type, data, expires_at } => {
+                self.added_bytes += (row_bytes + data.len()) as u64;
                 (Value::decode(data_type, &data)?, expires_at, false)
             }
             KeyStep::Edit { edits, expires_at } => {
@@ -122,7 +143,12 @@ impl Draft {
                 let value = entry_of(&before)?.ok_or(Damaged)?.value;
                 // The edits change nodes in place only if no other version shares them.
                 drop(before);
-                (value.with_edits(&edits)?, expires_at, true)
+                let len = value.stored_len();
+                let value = value.with_edits(&edits)?;
+                if value.stored_len() >= len {
+                    self.added_bytes += (row_bytes + edits.len()) as u64;
+                }
+                (value, expires_at, true)
             }
         };
         self.has_field_expiry |= matches!(&value, Value::Hash(hash) if hash.next_expiry().is_some());

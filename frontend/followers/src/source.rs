@@ -141,7 +141,7 @@ impl Source {
                 "TRYAGAIN {SITE_LINKS_MAX} importers are connected already"
             )));
         }
-        let link = SiteLink::new(request.hello.identity.clone(), request.host.clone(), spool);
+        let link = SiteLink::new(&request, spool);
         let (shared, admitted, (out, bytes)) =
             (self.state.clone(), (Arc::downgrade(&link), own.clone()), mpsc::channel(1));
         // A cluster that is refused is no follower, and must not hold a demotion up.

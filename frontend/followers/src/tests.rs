@@ -271,6 +271,31 @@ async fn a_follower_continues_until_it_is_too_far_behind() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_larger_backlog_lets_a_snapshot_complete_that_writes_keep_ending() {
+    let mut pair = Pair::new().await;
+    for (backlog_bytes, completes) in [(BACKLOG_BYTES, false), (4 * BACKLOG_BYTES, true)] {
+        pair.source = Arc::new(Source::new(pair.first.clone(), backlog_bytes));
+        let served = pair.source.clone();
+        let tenure = tokio::spawn(async move { served.serve().await });
+        tokio::task::yield_now().await;
+        let mut link = pair.connect(None, "FULLRESYNC").await;
+        for _ in 0..20 {
+            pair.first.set(key(0, "k"), string(&"x".repeat(BACKLOG_BYTES / 10))).await.unwrap();
+            sleep(SILENCE_MAX / 100).await;
+        }
+        if completes {
+            pair.catch_up(&mut link).await;
+            assert!(content(&pair.second, key(0, "k")).await.is_some());
+        } else {
+            while let Some(words) = link.next().await {
+                assert_ne!(words[0], "APPLY");
+            }
+        }
+        tenure.abort();
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_silent_follower_is_dropped_and_then_the_recording_ends() {
     let mut pair = Pair::new().await;
     let (mut link, since) = (pair.follow().await, Instant::now());

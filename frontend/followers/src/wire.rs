@@ -109,33 +109,48 @@ pub(crate) fn followed_by_writes(moment: FollowerMoment) -> FollowerMoment {
     FollowerMoment { time_ms: moment.time_ms, horizon_ms: moment.horizon_ms, ..FollowerMoment::default() }
 }
 
+/// Why steps cannot be decoded.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Undecodable {
+    #[error("{DAMAGED}")]
+    Damaged,
+    #[error("the transaction has too many steps")]
+    TooManySteps,
+    #[error(
+        "the source uses more databases than this cluster has; raise the setting `databases` above {0} on all its \
+         frontends, and start the import again"
+    )]
+    Database(u32),
+}
+
 /// Decodes the steps in `bytes` for a cluster that has `databases` databases, and returns them with the last moment
 /// among them. The steps keep no part of `bytes`.
 pub(crate) fn decode(
     mut bytes: &[u8],
     databases: u16,
-) -> Result<(Vec<Received>, Option<FollowerMoment>), &'static str> {
-    let any = |number: u32| number.try_into().ok().and_then(Database::new).ok_or(DAMAGED);
+) -> Result<(Vec<Received>, Option<FollowerMoment>), Undecodable> {
+    let any = |number: u32| number.try_into().ok().and_then(Database::new).ok_or(Undecodable::Damaged);
     let selectable = |number: u32| match number < databases.into() {
         true => any(number),
-        false => Err("the source uses more databases than this cluster has; raise the setting `databases`"),
+        false => Err(Undecodable::Database(number)),
     };
     let (mut steps, mut moment) = (Vec::new(), None);
     while !bytes.is_empty() {
         if steps.len() >= STEPS_MAX {
-            return Err("the transaction has too many steps");
+            return Err(Undecodable::TooManySteps);
         }
         let FollowerStep { database, key, data_type, expires_at_ms, action } =
-            Message::decode_length_delimited(&mut bytes).map_err(|_| DAMAGED)?;
+            Message::decode_length_delimited(&mut bytes).map_err(|_| Undecodable::Damaged)?;
         let expires_at = expires_at_ms.map(UnixMillis);
         let key = || {
             let database = if any(database)?.is_hidden() { any(database) } else { selectable(database) }?;
-            Key::new(database, key).ok().filter(is_followed).ok_or(DAMAGED)
+            Key::new(database, key).ok().filter(is_followed).ok_or(Undecodable::Damaged)
         };
-        steps.push(match action.ok_or(DAMAGED)? {
+        steps.push(match action.ok_or(Undecodable::Damaged)? {
             Action::Delete(_) => Received::Key(key()?, KeyStep::Delete),
             Action::Value(data) => {
-                let data_type = data_type.try_into().ok().and_then(DataType::from_code).ok_or(DAMAGED)?;
+                let data_type =
+                    data_type.try_into().ok().and_then(DataType::from_code).ok_or(Undecodable::Damaged)?;
                 Received::Key(key()?, KeyStep::Put { data_type, data, expires_at })
             }
             Action::Edits(edits) => Received::Key(key()?, KeyStep::Edit { edits, expires_at }),

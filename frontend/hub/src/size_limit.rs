@@ -40,9 +40,19 @@ pub struct SizeLimit {
     is_stuck: AtomicBool,
     /// Whether some partition has no quorum of workers with room on their disks.
     pub are_disks_short: AtomicBool,
+    /// Of the disks that are short of space, the one with the smallest share of its reserve left.
+    pub tightest_disk: parking_lot::Mutex<ShortDisk>,
     pub evicted_keys: AtomicU64,
     /// `maxmemory-samples`: how many keys are looked at for each that is evicted.
     pub samples: AtomicU32,
+}
+
+/// A worker's disk that is short of space.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct ShortDisk {
+    pub free_bytes: u64,
+    /// The bytes that are to stay free, or 0 if the worker does not say.
+    pub reserve_bytes: u64,
 }
 
 #[derive(Default)]
@@ -130,6 +140,7 @@ impl Default for SizeLimit {
             ceiling: i64::MAX.into(),
             is_stuck: false.into(),
             are_disks_short: false.into(),
+            tightest_disk: parking_lot::Mutex::default(),
             evicted_keys: 0.into(),
             samples: 5.into(),
         }

@@ -64,6 +64,8 @@ pub struct Report {
     pub write_backlog: u64,
     pub disk_free_bytes: u64,
     pub disk_total_bytes: u64,
+    /// The bytes that are to stay free on the disk, or 0 if the worker does not say.
+    pub disk_reserve_bytes: u64,
     pub pool_in_use: u32,
     pub pool_size: u32,
     pub read_only: bool,
@@ -192,6 +194,7 @@ impl Beat {
                 write_backlog: health.write_backlog,
                 disk_free_bytes: health.disk_free_bytes,
                 disk_total_bytes: health.disk_total_bytes,
+                disk_reserve_bytes: health.disk_reserve_bytes,
                 pool_in_use: health.pool_in_use,
                 pool_size: health.pool_size,
                 read_only: health.read_only,

@@ -16,7 +16,7 @@ use super::gateway::Gateway;
 use super::routing::commands_of;
 
 const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
-pub(crate) const DISKS_SHORT: &str = "OOM command not allowed when the workers' disks are full up to 'disk-reserve-bytes'; delete keys or add space";
+const DISKS_SHORT: &str = "OOM command not allowed when the workers' disks are full up to 'disk-reserve-bytes'; delete keys or add space";
 
 /// The error for a command that may add data, while there is no room for any.
 pub(super) fn refusal(gateway: &Gateway) -> Option<&'static str> {

@@ -20,7 +20,13 @@ impl Gateway {
             all.push(Symptom::new(Name::MaxmemoryReached, cause).of(CLUSTER));
         }
         if limit.are_disks_short.load(Ordering::Relaxed) {
-            let cause = "too many disks are nearly full, and commands that add data get OOM";
+            let cause = match self.site.status() {
+                Some(_) => {
+                    "too many disks of this second site are nearly full, so it falls behind; its data can be deleted \
+                     only at the source, and its importer says how much"
+                }
+                None => "too many disks are nearly full, and commands that add data get OOM",
+            };
             all.push(Symptom::new(Name::GrowthRefused, cause).of(CLUSTER));
         }
         if self.indexes.are_full() {

@@ -59,6 +59,7 @@ impl Gateway {
             if let Some(shared) = shared_address(&self.failover.frontends()) {
                 return Err(format!("{shared}; give each its own `resp-advertise`"));
             }
+            self.check_sites().await?;
             if let Some(follower) = self.source.followers().first() {
                 return Err(format!(
                     "{} follows this cluster, which needs a single shard; disconnect it first",
@@ -73,6 +74,11 @@ impl Gateway {
         self.reshardings.0.try_send(Order { count, taken }).map_err(|_| busy())?;
         let answer = tokio::time::timeout(self.config.request_timeout, answer).await;
         answer.ok().and_then(Result::ok).ok_or_else(busy)?
+    }
+
+    /// Refuses to divide a shard that has a second site, whether or not that is connected.
+    pub async fn check_sites(&self) -> Result<(), String> {
+        self.site.check_divisible().await
     }
 }
 

@@ -234,6 +234,7 @@ impl Task {
             let turn =
                 coordinator.excluding(vec![Databases::OTHERS]).await.map_err(|error| error.to_string())?;
             if self.is_only() {
+                self.gateways.resp.check_sites().await?;
                 check_databases(coordinator).await?;
             }
             let closed = cluster.close_log();

@@ -165,6 +165,8 @@ const DIRECTED: &[Mutant] = &[
     Mutant::DemotionReused,
     Mutant::PromoteUnchosen,
     Mutant::SiblingsUnkept,
+    Mutant::HeirOfConnected,
+    Mutant::SiteIntoReserve,
     Mutant::PageAfterMark,
     Mutant::TrimUnread,
     Mutant::SpoolGapUnnoticed,

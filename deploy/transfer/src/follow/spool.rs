@@ -9,11 +9,16 @@ use anyhow::{bail, ensure};
 use bytes::Bytes;
 use redis::cmd;
 use tercet_formats::replication;
+use tercet_os::blocking::sleep;
 
 use super::{ARGUMENT_BYTES_MAX, Event, Import, SILENCE_MAX, refusal_in};
 use crate::client::{Client, Connection, Refusal};
 use crate::link::Link;
 use crate::shown;
+
+/// How long the importer stays connected after a full cluster has refused a frame. The source shows the site's lag
+/// meanwhile, and is spared from sending the same frames again at once.
+const FULL_PAUSE: Duration = Duration::from_secs(2);
 
 /// The reply to FOLLOW HELLO.
 pub(super) struct Hello {
@@ -119,7 +124,12 @@ impl Import<'_> {
     /// Sends one frame to the cluster with FOLLOW TAKE. Returns whether the cluster asks to be chosen for a promotion.
     fn pass_frame(&mut self, frame: &Bytes) -> anyhow::Result<bool> {
         let pieces = Vec::from_iter(frame.chunks(ARGUMENT_BYTES_MAX));
-        let wants_promotion = self.cluster.call(cmd("FOLLOW").arg("TAKE").arg(pieces))?;
+        let wants_promotion =
+            self.cluster.call(cmd("FOLLOW").arg("TAKE").arg(pieces)).inspect_err(|error| {
+                if error.downcast_ref::<Refusal>().is_some_and(|refusal| refusal.code == "OOM") {
+                    sleep(FULL_PAUSE);
+                }
+            })?;
         self.has_followed = true;
         Ok(wants_promotion)
     }

@@ -13,7 +13,7 @@ use crate::frame::Frame;
 /// The most second sites that a cluster remembers.
 const READERS_MAX: usize = 16;
 /// The number of earlier epochs (tenures that wrote the spool) whose ends are remembered. A second site that
-/// has missed this many needs an operator's consent to go on.
+/// was given up, and has missed this many, needs an operator's consent to go on.
 const EPOCHS_MAX: usize = 256;
 /// The most second sites for which the cluster keeps evidence of the frames that they have received,
 /// including sites that an operator has given up.
@@ -176,9 +176,25 @@ impl Readers {
     pub(super) fn end_epoch(&mut self, tail: Tail) {
         if tail.offset > self.next_offset() {
             self.history.push(Mark { epoch: tail.epoch, offset: tail.offset });
-            self.history.drain(..self.history.len().saturating_sub(EPOCHS_MAX));
+            if self.history.len() > EPOCHS_MAX {
+                self.forget_an_epoch();
+            }
         }
         self.is_changed = true;
+    }
+
+    /// Removes the oldest epoch in which no remembered site can have its mark. A mark lies at or just behind what the
+    /// site has acknowledged, so in one of the first two epochs that reach that far.
+    fn forget_an_epoch(&mut self) {
+        let offsets = self.sites.iter().flat_map(|(identity, site)| {
+            site.from.map(|(_, offset)| offset).into_iter().chain([self.confirmed(identity)])
+        });
+        let firsts =
+            Vec::from_iter(offsets.map(|offset| self.history.partition_point(|end| end.offset < offset)));
+        let is_unused = |at: &usize| firsts.iter().all(|first| !(*first..first + 2).contains(at));
+        if let Some(at) = (0..self.history.len()).find(is_unused) {
+            self.history.remove(at);
+        }
     }
 
     /// Whether this cluster's history includes all writes up to `mark`. `tail` is the end of the present
@@ -348,6 +364,29 @@ mod tests {
         let has = |epoch, offset| readers.has(Mark { epoch, offset }, Some(tail(4, 30)));
         assert!(has(1, 10) && has(3, 15) && has(4, 30));
         assert!(!has(1, 11) && !has(4, 31) && !has(5, 1));
+    }
+
+    #[test]
+    fn an_absent_site_keeps_its_epoch_through_any_number_of_failovers_until_it_is_given_up() {
+        let (mut readers, mut epoch) = (Readers::default(), 0);
+        let mut fail_over = |readers: &mut Readers, times| {
+            for _ in 0..times {
+                epoch += 1;
+                readers.end_epoch(tail(epoch, 10 * epoch));
+            }
+        };
+        // The site's last acknowledgement was lost, and it has read on into the next epoch.
+        let marks = [Mark { epoch: 5, offset: 45 }, Mark { epoch: 6, offset: 55 }];
+        fail_over(&mut readers, 4);
+        readers.keep("site", "", (0, 45));
+        readers.confirm("site", 45);
+        fail_over(&mut readers, 2 * EPOCHS_MAX);
+        readers.drop_all("the test says so");
+        fail_over(&mut readers, EPOCHS_MAX);
+        assert!(marks.iter().all(|mark| readers.has(*mark, None)) && readers.history.len() == EPOCHS_MAX);
+        readers.forget("site");
+        fail_over(&mut readers, 2);
+        assert!(!marks.iter().any(|mark| readers.has(*mark, None)));
     }
 
     #[test]

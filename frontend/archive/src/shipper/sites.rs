@@ -276,7 +276,13 @@ impl Shipper {
         self.readers.get().is_some_and(|readers| readers.lock().is_kept(identity))
     }
 
-    /// All second sites that the cluster remembers.
+    /// All second sites that the cluster remembers. It waits until this tenure has read them from the workers, so
+    /// decisions that may cut a site off have to ask here.
+    pub async fn stored_sites(&self) -> Vec<ReaderStatus> {
+        self.readers().await.lock().statuses()
+    }
+
+    /// Like [`Self::stored_sites`], but empty until this tenure has read them.
     pub fn sites(&self) -> Vec<ReaderStatus> {
         self.readers.get().map(|readers| readers.lock().statuses()).unwrap_or_default()
     }

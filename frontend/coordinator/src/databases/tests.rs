@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -145,7 +144,7 @@ async fn a_flush_deletes_all_keys_or_none_wherever_it_fails() {
             [(0, false), (1, true), (1, false), (2, false), (5, false), (usize::MAX, false)]
         {
             let engine = MemoryEngine::new();
-            engine.databases.store(databases, Ordering::SeqCst);
+            engine.set_databases(databases);
             let coordinator = Coordinator::new(engine.clone());
             let both = |name: &str| [key(name).within(Database::ZERO), key(name)];
             for key in (0..count).flat_map(|n| both(&n.to_string())) {

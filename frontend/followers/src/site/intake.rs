@@ -6,25 +6,28 @@
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use prost::Message;
 use tercet_commands::CommandError;
 use tercet_common::{Content, Database, Key};
 use tercet_coordinator::databases::role::Role;
 use tercet_coordinator::transaction::Intent;
-use tercet_coordinator::{Change, CommitError, Need, OpError, Transaction};
+use tercet_coordinator::{Accuracy, Change, CommitError, Loading, Need, OpError, Transaction};
 use tercet_core::transactions::names;
 use tercet_proto::frontends::site_frame::Kind;
 use tercet_proto::frontends::{FollowerProgress, SiteFrame};
 use tercet_runner::Failure;
+use tokio::time::sleep;
 
+use super::room::{Shortage, Verdict};
 use super::{Site, new_cursor, refusal};
-use crate::apply::{self, Rules, leading_keys};
+use crate::apply::{self, Outcome, Rules, leading_keys};
 use crate::lineage::keeps_data;
 use crate::wire::{self, KeyStep, Received, followed_by_writes};
 
 const TOO_FEW_SPARES: &str =
-    "there are too few spare databases for a snapshot; lower the setting `databases`";
+    "there are too few spare databases for a snapshot; lower the setting `databases` to at most 3000";
 
 /// The part of the source's stream to which a frame's steps belong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +55,12 @@ fn elsewhere() -> Failure {
     out_of_step("this cluster is at another place of the stream; another importer may be running")
 }
 
+/// Makes the error of a site whose disks are full, which tells the importer to try again later.
+fn full(advice: impl std::fmt::Display) -> Failure {
+    let text = format!("OOM this second site's disks are full up to 'disk-reserve-bytes'{advice}");
+    CommandError::text(text).into()
+}
+
 /// Returns the progress that a second site stores together with `frame`, given its progress `before` that frame.
 fn progress_after(frame: &SiteFrame, before: FollowerProgress) -> FollowerProgress {
     FollowerProgress {
@@ -60,6 +69,7 @@ fn progress_after(frame: &SiteFrame, before: FollowerProgress) -> FollowerProgre
         place: frame.place.clone(),
         mark: frame.mark,
         upstream: frame.upstream.clone(),
+        held_bytes: before.held_bytes,
         ..FollowerProgress::default()
     }
 }
@@ -225,13 +235,86 @@ impl Site {
             }
         }
         let frame = SiteFrame { moment: frame.moment.or(moment), ..frame.clone() };
-        match Box::pin(self.store_steps(part, &frame, steps)).await {
-            Err(Failure::Op(OpError::Damaged)) => {
-                self.forget_place(&frame.from).await?;
-                Err(out_of_step("a key is damaged or does not fit the stream, so a new snapshot is needed"))
+        let cause = match Box::pin(self.store_steps(part, &frame, steps)).await {
+            Ok(Verdict::Store(pause)) => {
+                if !pause.is_zero() {
+                    sleep(pause).await;
+                }
+                return Ok(());
             }
-            outcome => outcome,
+            Ok(Verdict::AwaitEmptying) => return Err(OpError::Loading(Loading::Flushing).into()),
+            Ok(Verdict::AwaitDeletions { goal_bytes }) => {
+                return Err(full(format_args!(
+                    "; add space, or delete keys at the source until its used_memory_dataset is below {goal_bytes}"
+                )));
+            }
+            Ok(Verdict::NoRoom { goal_bytes }) => {
+                return Err(full(format_args!(
+                    ", and what it lacks does not fit beside its data; add space, or make sure that the source's \
+                     used_memory_dataset is below {goal_bytes} and send FOLLOW DISCARD to the site, which then has no \
+                     keys until its new copy is complete"
+                )));
+            }
+            Ok(Verdict::Copy) => "the disks have room for the source's data but not for its stream",
+            Err(Failure::Op(OpError::Damaged)) => "a key is damaged or does not fit the stream",
+            Err(Failure::Op(error @ (OpError::ValueTooLarge { .. } | OpError::TooManyElements { .. }))) => {
+                return Err(refusal(format_args!(
+                    "{error}; give this cluster's frontends the source's `value-bytes-max`, `collection-bytes-max` and \
+                     `collection-len-max`, and start the import again"
+                )));
+            }
+            Err(failure) => return Err(failure),
+        };
+        self.forget_place(&frame.from).await?;
+        Err(out_of_step(&format!("{cause}, so a new snapshot is needed")))
+    }
+
+    /// Deletes the data of a second site, so that its next copy needs no room beside that. The site keeps its mark, and
+    /// so still follows no source that lacks its writes.
+    pub async fn discard(&self) -> Result<(), Failure> {
+        let mut transaction = self.lock_exclusively().await?;
+        let Role::Follower { source, .. } = self.coordinator.role() else {
+            return Err(refusal("only a second site can discard its data"));
+        };
+        let before = self.progress_in(&transaction).unwrap_or_default();
+        let empty = transaction.find_staging().await?.ok_or_else(|| refusal(TOO_FEW_SPARES))?;
+        transaction.set_role(Role::Follower { source: source.clone(), staging: empty }).await?;
+        // The site counts as loading a copy from here on, so that its own followers do not take its empty databases.
+        let staging = transaction.find_staging().await?.ok_or_else(|| refusal(TOO_FEW_SPARES))?;
+        self.shared.known.lock().moment = None;
+        self.shared.copy_horizon_ms.store(0, Ordering::SeqCst);
+        self.adopt_copy(&mut transaction).await?;
+        transaction.set_role(Role::Follower { source, staging }).await?;
+        let progress =
+            FollowerProgress { cursor: new_cursor(), moment: None, place: None, held_bytes: 0, ..before };
+        Ok(self.commit(transaction, Vec::new(), progress).await?)
+    }
+
+    /// Puts the staged databases in the place of the clients'. The spool does not show their keys, so the cluster's own
+    /// second sites need a new copy.
+    async fn adopt_copy(&self, transaction: &mut Transaction) -> Result<(), OpError> {
+        if let Some(spool) = self.spool() {
+            spool.drop_sites("this cluster's data is replaced by a copy of its own source").await;
         }
+        transaction.adopt_staging().await
+    }
+
+    /// Describes the shortage of disk space, if there is one. It ignores `maxmemory`, which a follower leaves to its
+    /// source as a Redis replica does.
+    async fn shortage(&self) -> Result<Option<Shortage>, OpError> {
+        let limit = self.coordinator.hub().size_limit();
+        if !limit.are_disks_short.load(Ordering::Relaxed) {
+            return Ok(None);
+        }
+        let counts = self.coordinator.as_stored().count(Accuracy::Any).await?;
+        let (layout, disk) = (self.coordinator.engine().numbering.layout(), *limit.tightest_disk.lock());
+        let mut shortage = Shortage { disk, held_bytes: 0, staged_bytes: 0, is_emptying: false };
+        for (stored, count) in counts {
+            shortage.held_bytes += count.bytes;
+            shortage.staged_bytes += if layout.role.staging().contains(&stored) { count.bytes } else { 0 };
+            shortage.is_emptying |= layout.retired.contains(&stored);
+        }
+        Ok(Some(shortage))
     }
 
     /// Makes the next connection begin with a copy, if the cluster is still at this cursor.
@@ -244,15 +327,17 @@ impl Site {
             .await
     }
 
-    /// Applies a frame's steps and stores its progress in one transaction. A frame that is stored already changes
-    /// nothing. The role and the staged databases change only together with the cursor.
+    /// Applies a frame's steps and stores its progress in one transaction, unless the returned verdict says that
+    /// the disks have no room for them. A frame that is stored already changes nothing. The role and the staged databases change only together with the cursor.
     async fn store_steps(
         &self,
         part: Part,
         frame: &SiteFrame,
         mut steps: Vec<Received>,
-    ) -> Result<(), Failure> {
-        let role = self.coordinator.role();
+    ) -> Result<Verdict, Failure> {
+        let (role, shortage) = (self.coordinator.role(), self.shortage().await?);
+        let makes_room =
+            part == Part::SnapshotEnd || steps.iter().any(|step| matches!(step, Received::Flush(_)));
         let is_exclusive = part == Part::SnapshotEnd || leading_keys(&steps).count() < steps.len();
         let mut transaction = if is_exclusive {
             self.lock_exclusively().await?
@@ -264,7 +349,8 @@ impl Site {
         };
         let before = self.progress_in(&transaction).unwrap_or_default();
         if before.cursor == frame.to {
-            return Ok(transaction.commit(Vec::new()).await.map_err(CommitError::refusal)?);
+            transaction.commit(Vec::new()).await.map_err(CommitError::refusal)?;
+            return Ok(Verdict::Store(Duration::ZERO));
         }
         let present = self.coordinator.role();
         let Role::Follower { staging, .. } = &present else {
@@ -275,12 +361,7 @@ impl Site {
             return Err(elsewhere());
         }
         match part {
-            Part::SnapshotEnd => {
-                if let Some(spool) = self.spool() {
-                    spool.drop_sites("this cluster has loaded a copy of its own source").await;
-                }
-                transaction.adopt_staging().await?;
-            }
+            Part::SnapshotEnd => self.adopt_copy(&mut transaction).await?,
             Part::Snapshot if is_exclusive => {
                 let staging = restage(&mut transaction, &mut steps, staging).await?;
                 self.stage(&mut steps, &staging)?;
@@ -292,8 +373,25 @@ impl Site {
             flushes_indexes: frame.place.is_none(),
             has_events: part == Part::Writes,
         };
-        let (mut changes, has_field_expiry) =
+        let Outcome { mut changes, has_field_expiry, added_bytes } =
             apply::run(&mut transaction, &steps, rules).await.map_err(CommitError::refusal)?;
+        let (mut progress, mut verdict) = (progress_after(frame, before), Verdict::Store(Duration::ZERO));
+        if let Some(shortage) = shortage {
+            let held_bytes = shortage.held_bytes.max(progress.held_bytes);
+            let added = if makes_room { 0 } else { added_bytes };
+            verdict =
+                Shortage { held_bytes, ..shortage }.judge(added, part == Part::Snapshot, frame.source_bytes);
+            if !matches!(verdict, Verdict::Store(_)) {
+                return Ok(verdict);
+            } else if !shortage.is_emptying {
+                progress.held_bytes = held_bytes;
+            }
+        } else if let Some(bytes) =
+            frame.source_bytes.filter(|bytes| frame.moment.is_some() && *bytes < u64::MAX)
+        {
+            // A frame with a moment ends a round of the spool, so the site has about as much data as its source.
+            progress.held_bytes = bytes;
+        }
         // The source writes this key past its log, so the spool lacks it.
         let marks = has_field_expiry
             && !self.shared.has_field_expiry.load(Ordering::Relaxed)
@@ -303,12 +401,12 @@ impl Site {
             changes.push((names::field_expiry(), Change::Write(Content::string("", None))));
         }
         let has_changes = !changes.is_empty();
-        self.commit(transaction, changes, progress_after(frame, before)).await?;
+        self.commit(transaction, changes, progress).await?;
         self.shared.has_field_expiry.fetch_or(marks, Ordering::Relaxed);
         if has_changes {
             self.coordinator.waiters().recheck_all();
         }
-        Ok(())
+        Ok(verdict)
     }
 
     /// Locks the progress and the steps' keys, and reads no more of each than its steps need. So a new expiry does

@@ -6,6 +6,7 @@
 
 mod expiry;
 mod intake;
+mod room;
 mod switch;
 
 use std::sync::atomic::{AtomicBool, AtomicI64};
@@ -156,6 +157,23 @@ impl Site {
         absent.collect()
     }
 
+    /// The identities of all second sites that this cluster remembers, whether or not they are connected.
+    async fn stored_sites(&self) -> Vec<String> {
+        let Some(spool) = self.spool() else { return Vec::new() };
+        spool.stored_sites().await.into_iter().map(|site| site.identity).collect()
+    }
+
+    /// Refuses to divide the cluster into shards while it remembers a second site, which could never continue.
+    pub async fn check_divisible(&self) -> Result<(), String> {
+        match self.stored_sites().await.first() {
+            Some(site) => Err(format!(
+                "this cluster has a second site, which needs a single shard; stop its importer, and give it up with \
+                 FOLLOW FORGET {site}"
+            )),
+            None => Ok(()),
+        }
+    }
+
     /// Stops keeping changes for a second site, and stops missing it. Returns whether it was known.
     pub async fn forget(&self, identity: &str) -> bool {
         match self.spool() {
@@ -173,13 +191,16 @@ impl Site {
     }
 
     /// The encoded [`SiteHello`] with which an importer asks a source to feed this cluster, and whether any source
-    /// could be accepted.
-    pub async fn hello(&self) -> Result<(Vec<u8>, bool), Failure> {
+    /// could be accepted. `frame_bytes_max` is the size of the largest frame that can reach [`Self::take`].
+    pub async fn hello(&self, frame_bytes_max: usize) -> Result<(Vec<u8>, bool), Failure> {
         self.check_unsharded()?;
         let hello = self.describe().await?;
         let is_blank = hello.progress.is_none() && self.is_empty().await?;
         let may_follow = is_blank || hello.progress.is_some();
-        Ok((SiteHello { is_blank, ..hello }.encode_to_vec(), may_follow))
+        Ok((
+            SiteHello { is_blank, frame_bytes_max: frame_bytes_max as u64, ..hello }.encode_to_vec(),
+            may_follow,
+        ))
     }
 
     /// Builds the [`SiteHello`] that describes this cluster to another: its identity, its progress, and the role
@@ -187,14 +208,18 @@ impl Site {
     pub(crate) async fn describe(&self) -> Result<SiteHello, OpError> {
         // A role takes effect a moment after its progress is durable, and holds the turn until then.
         let turn = self.coordinator.excluding(Vec::new()).await?;
-        let (role, progress) = (turn.role(), self.progress().await?);
+        let (role, mut progress) = (turn.role(), self.progress().await?);
+        // A copy has one staged database for each of the clients', so it begins again after a change of `databases`.
+        if ![0, turn.databases().into()].contains(&role.staging().len()) {
+            progress.iter_mut().for_each(|progress| progress.place = None);
+        }
         let source = if let Role::Follower { source, .. } = &role { source.clone() } else { String::new() };
         Ok(SiteHello {
             identity: self.identity().to_owned(),
             role: role.name().to_owned(),
             source,
-            is_blank: false,
             progress,
+            ..SiteHello::default()
         })
     }
 

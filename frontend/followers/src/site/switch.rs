@@ -31,9 +31,11 @@ impl Site {
     /// Makes the cluster refuse writes, once those under way have ended. After a planned demotion it yields its data
     /// only to a site that is promoted from it, and otherwise to any cluster. `followers` are the connected ones.
     pub async fn demote(&self, is_planned: bool, followers: &[FollowerStatus]) -> Result<(), Failure> {
+        let sites = Vec::from_iter(followers.iter().filter(|it| it.is_tercet).map(|it| it.identity.clone()));
+        let has_absent_site = self.stored_sites().await.into_iter().any(|site| !sites.contains(&Some(site)))
+            && !mutants::on(Mutant::HeirOfConnected);
         let mut transaction = self.lock_exclusively().await?;
         let before = self.progress_in(&transaction).unwrap_or_default();
-        let sites = Vec::from_iter(followers.iter().filter(|it| it.is_tercet).map(|it| it.identity.clone()));
         // A frontend that is resumed from an image of its memory may draw the same random number again.
         let unique = (rand::random::<u64>() ^ UnixMillis::now().0.cast_unsigned()).max(1);
         let token = if mutants::on(Mutant::DemotionReused) { 1 } else { unique };
@@ -47,14 +49,15 @@ impl Site {
             _ => Demotion {
                 token,
                 heir: match &sites[..] {
-                    [Some(only)] => only.clone(),
-                    [_, _, ..] if sites.contains(&None) => UNKNOWN_HEIR.to_owned(),
+                    [only] if !has_absent_site => only.clone().unwrap_or_default(),
+                    _ if sites.contains(&None) => UNKNOWN_HEIR.to_owned(),
                     _ => String::new(),
                 },
                 // A site that follows as in release 0.5 cannot show later that it was promoted from here.
                 is_guarded: is_planned && !sites.contains(&None),
             },
         };
+        self.protect_own_sites(before.moment).await;
         transaction.set_role(Role::Demoted).await?;
         let progress = FollowerProgress {
             cursor: new_cursor(),
@@ -126,11 +129,22 @@ impl Site {
         if let Some(moment) = before.moment {
             tercet_common::time::advance_to(UnixMillis(moment.time_ms));
         }
+        self.protect_own_sites(before.moment).await;
         transaction.set_role(Role::Primary).await?;
         let progress =
             FollowerProgress { cursor: new_cursor(), former_source, ..FollowerProgress::default() };
         self.commit(transaction, Vec::new(), progress).await?;
         Ok(before.moment.map(|moment| UnixMillis(moment.time_ms)))
+    }
+
+    /// Call this before a follower that holds `moment` changes its role. If it may have [discarded](Self::discard) its
+    /// data, it lacks the writes that its own second sites have, and they must not take a copy of it unasked.
+    async fn protect_own_sites(&self, moment: Option<FollowerMoment>) {
+        if let (Role::Follower { .. }, None, Some(spool)) = (self.coordinator.role(), moment, self.spool())
+            && self.is_empty().await.unwrap_or(true)
+        {
+            spool.forget_history().await;
+        }
     }
 
     /// Adds the demoted source and its other second sites to the spool's readers, so that each can follow this cluster
@@ -176,7 +190,7 @@ impl Site {
             (_, Some(_)) => {
                 self.shared.wants_promotion.store(true, Ordering::SeqCst);
                 return Err(CommandError::text(
-                    "TRYAGAIN the source has yet to choose among its second sites",
+                    "TRYAGAIN the source has yet to choose among its second sites; keep this one's importer running",
                 )
                 .into());
             }

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use prost::Message;
 use tercet_archive::shipper::{
     Change, Cursor, Fingerprint, Mark, ReaderStatus, Shipper, SpoolEnd, SpoolReader, Unreadable,
@@ -11,7 +12,7 @@ use tercet_archive::shipper::{
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, Database, Key, KeyHash, PartitionId, Row, RowId, UnixMillis};
 use tercet_coordinator::status::describe_key;
-use tercet_coordinator::{Coordinator, with_pages};
+use tercet_coordinator::{Accuracy, Coordinator, with_pages};
 use tercet_core::transactions::names::{self, Names};
 use tercet_core::transactions::record::Redo;
 use tercet_hub::changes::ChangeStep;
@@ -117,6 +118,10 @@ pub(super) struct Feed<'a> {
     /// The latest time up to which the site has every write once it has applied `steps`, and the replication offset
     /// at that time.
     reached: (UnixMillis, u64),
+    /// The size of the largest frame that the site accepts, or 0 if it does not say.
+    frame_bytes_max: u64,
+    /// The last known size of this cluster's data, by which a full site judges whether catching up makes room.
+    data_bytes: u64,
 }
 
 impl<'a> Feed<'a> {
@@ -146,6 +151,9 @@ impl<'a> Feed<'a> {
         };
         let Admission { mut place, is_returning, mark, moment, is_foreign } =
             lineage::admit(&hello, &source, has_mark).map_err(End::Refused)?;
+        // Only a copy brings the keys that were left out, and an operator asks for one by giving the site up.
+        let is_kept = spool.stored_sites().await.iter().any(|it| it.identity == site.0 && !it.is_dropped);
+        place.take_if(|place| place.lacks_keys && is_returning && !is_kept);
         if let Some(wanted) = &place {
             let mark = mark_of(wanted.mark.unwrap_or_default());
             if !(is_own_copy(spool, site.0, wanted).await
@@ -197,6 +205,8 @@ impl<'a> Feed<'a> {
                     .map_or_else(UnixMillis::now, |it| UnixMillis(it.time_ms)),
                 0,
             ),
+            frame_bytes_max: hello.frame_bytes_max,
+            data_bytes: u64::MAX,
         };
         if needs_copy {
             feed.send("BEGIN", SiteFrame { kind: Kind::Begin.into(), is_foreign, ..SiteFrame::default() })
@@ -517,8 +527,22 @@ impl<'a> Feed<'a> {
         let (from, to) =
             (self.cursor.clone(), format!("{}{:x}", new_cursor(), self.reading.fingerprint().hash));
         self.cursor.clone_from(&to);
-        let frame = SiteFrame { from, to, mark: self.visible_mark, upstream: self.upstream.clone(), ..frame };
-        Ok(self.sender.lock().await.send(command(&[name.as_bytes(), &frame.encode_to_vec()])).await?)
+        // No frame waits for a count. The frontend has a recent one, except right after a failover.
+        if let Some(Ok(counts)) = self.own.coordinator().count(Accuracy::Any).now_or_never() {
+            self.data_bytes = counts.values().map(|count| count.bytes).sum();
+        }
+        let (mark, upstream, source_bytes) =
+            (self.visible_mark, self.upstream.clone(), Some(self.data_bytes));
+        let frame = SiteFrame { from, to, mark, upstream, source_bytes, ..frame }.encode_to_vec();
+        if (1..frame.len() as u64).contains(&self.frame_bytes_max) {
+            let needed =
+                self.own.coordinator().value_bytes_max().max(CHUNK_BYTES).max(frame.len().div_ceil(3));
+            return Err(End::Refused(format!(
+                "the source's changes are too large for this cluster; raise the setting `value-bytes-max` to {needed} \
+                 on all its frontends, and start the import again"
+            )));
+        }
+        Ok(self.sender.lock().await.send(command(&[name.as_bytes(), &frame])).await?)
     }
 }
 

@@ -8,6 +8,7 @@ use tercet_common::UnixMillis;
 use tercet_coordinator::replication::FollowerStatus;
 use tokio::sync::watch;
 
+use super::SiteRequest;
 use crate::feed::Peer;
 
 /// The source's record of a frame that it has sent: the state that the second site is in once it has acknowledged
@@ -45,18 +46,21 @@ pub struct SiteLink {
     pub(crate) identity: String,
     pub(super) host: String,
     pub(super) spool: Arc<Shipper>,
-    connected_at: UnixMillis,
+    /// The time from which the lag counts until the site acknowledges a frame: that of the moment which it holds, or
+    /// else that of its connection.
+    held_time: UnixMillis,
     /// The importer's acknowledgements and requests so far. Each message from the importer wakes the receivers.
     pub(super) heard: watch::Sender<ImporterState>,
 }
 
 impl SiteLink {
-    pub(crate) fn new(identity: String, host: String, spool: Arc<Shipper>) -> Arc<Self> {
+    pub(crate) fn new(SiteRequest { hello, host, .. }: &SiteRequest, spool: Arc<Shipper>) -> Arc<Self> {
+        let moment = hello.progress.as_ref().and_then(|progress| progress.moment);
         Arc::new(Self {
-            identity,
-            host,
+            identity: hello.identity.clone(),
+            host: host.clone(),
             spool,
-            connected_at: UnixMillis::now(),
+            held_time: moment.map_or_else(UnixMillis::now, |moment| UnixMillis(moment.time_ms)),
             heard: watch::Sender::default(),
         })
     }
@@ -66,7 +70,7 @@ impl SiteLink {
     pub(crate) fn status(&self, demotion: Option<u64>) -> FollowerStatus {
         let heard = self.heard.borrow();
         let last = heard.last;
-        let time = last.map_or(self.connected_at, |last| last.time);
+        let time = last.map_or(self.held_time, |last| last.time);
         FollowerStatus {
             host: self.host.clone(),
             port: 0,
@@ -74,7 +78,7 @@ impl SiteLink {
             is_tercet: true,
             is_loading: last.or(heard.in_flight.front().copied()).is_none_or(|sent| sent.is_copying),
             offset: last.map_or(0, |last| last.offset),
-            lag_ms: (UnixMillis::now().0 - time.0).try_into().unwrap_or(0),
+            lag_ms: UnixMillis::now().0.saturating_sub(time.0).try_into().unwrap_or(0),
             has_all: demotion.is_some() && last.is_some_and(|last| last.demotion == demotion),
             lacks: last
                 .filter(|last| last.lacks_keys)

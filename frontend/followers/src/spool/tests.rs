@@ -1,5 +1,9 @@
 //! Sites over memory engines, with a real spool, and with the tests in the importer's place.
 
+mod absent;
+mod full;
+mod remedies;
+
 use std::collections::HashMap;
 use std::future::ready;
 use std::sync::Arc;
@@ -252,7 +256,11 @@ impl Cluster {
             (Site::named(self.coordinator.clone(), self.identity), Source::new(self.coordinator.clone(), 0));
         let site = self.site.clone();
         self.tenure = tokio::spawn(async move {
-            tokio::join!(shipper.run(), site.serve(Some(shipper.clone())));
+            tokio::join!(
+                shipper.run(),
+                site.serve(Some(shipper.clone())),
+                site.coordinator().keep_reclaiming()
+            );
         });
         sleep(Duration::from_millis(10)).await;
     }
@@ -306,7 +314,7 @@ struct Importer {
 
 impl Importer {
     async fn connect(from: &Cluster, to: &Cluster) -> Self {
-        Self::connect_with(&to.site.hello().await.unwrap().0, from, to)
+        Self::connect_with(&to.site.hello(usize::MAX).await.unwrap().0, from, to)
     }
 
     /// Connects as if the source's present tenure had given the site its marks. That is what a source sees after it was
@@ -314,7 +322,7 @@ impl Importer {
     async fn connect_in_same_epoch(from: &Cluster, to: &Cluster) -> Self {
         let epoch = from.site.spool().unwrap().open().await.add("probe", "", &[]).await.unwrap().1.epoch;
         from.site.forget("probe").await;
-        let mut hello = SiteHello::decode(&to.site.hello().await.unwrap().0[..]).unwrap();
+        let mut hello = SiteHello::decode(&to.site.hello(usize::MAX).await.unwrap().0[..]).unwrap();
         let progress = hello.progress.as_mut().unwrap();
         let marks = progress.mark.iter_mut().chain(&mut progress.place.as_mut().unwrap().mark);
         marks.for_each(|mark| mark.epoch = epoch);
@@ -376,6 +384,37 @@ impl Importer {
         while self.pass().await? != "END" {}
         Ok(())
     }
+}
+
+/// Follows as the importer does: it connects again after an error that passes by itself. Returns any other error.
+async fn import(from: &Cluster, to: &Cluster) -> Result<Importer, String> {
+    let mut error = String::new();
+    for _ in 0..20 {
+        let mut importer = Importer::connect(from, to).await;
+        let Err(line) = importer.catch_up().await else { return Ok(importer) };
+        error = line;
+        if !["OUTOFSTEP", "LOADING", "TRYAGAIN"].iter().any(|code| error.starts_with(code)) {
+            break;
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
+    Err(error)
+}
+
+/// Checks that an import fails with an error that gives this advice, and returns the error.
+async fn advised(from: &Cluster, to: &Cluster, advice: &str) -> String {
+    let error = import(from, to).await.map(drop).unwrap_err();
+    assert!(error.contains(advice), "{error}");
+    error
+}
+
+/// Checks that a new write reaches the site, and returns the importer that has brought it.
+async fn assert_follows(from: &Cluster, to: &Cluster) -> Importer {
+    let value = rand::random::<u64>();
+    from.set("k", value).await;
+    let importer = import(from, to).await.unwrap();
+    assert_eq!(to.content(key(0, "k")).await, Some(string(value)));
+    importer
 }
 
 async fn refusal(from: &Cluster, to: &Cluster) -> String {
@@ -780,7 +819,7 @@ async fn a_site_whose_last_acknowledgements_were_lost_gets_a_new_copy_after_its_
 async fn a_site_without_fingerprints_continues() {
     let (first, second, _) = pair().await;
     sleep(TIDYING).await;
-    let mut hello = SiteHello::decode(&second.site.hello().await.unwrap().0[..]).unwrap();
+    let mut hello = SiteHello::decode(&second.site.hello(usize::MAX).await.unwrap().0[..]).unwrap();
     let progress = hello.progress.as_mut().unwrap();
     let marks = progress.mark.iter_mut().chain(&mut progress.place.as_mut().unwrap().mark);
     marks.for_each(|mark| mark.fingerprint = None);
@@ -956,7 +995,9 @@ async fn keys_expire_in_a_copy_that_is_loading_but_not_beside_it() {
 
 #[test]
 fn every_broken_rule_is_noticed() {
-    let cases: [(Mutant, fn()); 11] = [
+    let cases: [(Mutant, fn()); 13] = [
+        (Mutant::HeirOfConnected, absent::a_site_that_was_absent_at_the_demotion_can_be_promoted),
+        (Mutant::SiteIntoReserve, full::a_full_site_reaches_the_deletions_behind_ordinary_writes),
         (
             Mutant::SiblingsUnkept,
             a_third_site_needs_no_copy_although_it_turns_to_the_promoted_site_after_the_demoted_one,

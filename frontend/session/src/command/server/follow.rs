@@ -3,8 +3,6 @@
 //!
 //! A frame or the steps may be divided anywhere, so that no argument exceeds `value-bytes-max`.
 
-use std::sync::atomic::Ordering;
-
 use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Syntax, Tips};
 use tercet_coordinator::databases::role::Role;
 use tercet_coordinator::{Busy, OpError};
@@ -16,9 +14,10 @@ use super::{HELP, ROW};
 use crate::command::help::help;
 use crate::command::{Handler, SessionContext, Spec};
 use crate::gateway::Gateway;
-use crate::growth::DISKS_SHORT;
 
 const NAME_BYTES_MAX: usize = 256;
+/// The size of the arguments into which the importer divides a frame.
+const PIECE_BYTES: usize = 64 * 1024;
 
 static OWN: Spec = Spec {
     syntax: Syntax::NONE,
@@ -78,6 +77,17 @@ pub(super) static FOLLOW: Spec = Spec {
             tips: Tips::None,
             summary: "Makes the cluster refuse writes.",
             run: Some(Handler::Session(demote)),
+            ..OWN
+        },
+        &Spec {
+            name: "discard",
+            arity: 2,
+            syntax: Syntax::NONE,
+            keys: Keys::NONE,
+            tips: Tips::None,
+            properties: &[Property::ChangesAllKeys],
+            summary: "Deletes the data of a second site, to make room for a new copy.",
+            run: Some(Handler::Session(discard)),
             ..OWN
         },
         &Spec {
@@ -168,11 +178,12 @@ fn next_name(args: &mut Args) -> Result<String, CommandError> {
     }
 }
 
-/// Fails if the workers' disks are short of space. It does not check `maxmemory`, which a follower leaves to
-/// its source as a Redis replica does.
-fn check_disks(context: &SessionContext<'_>) -> Result<(), CommandError> {
-    let are_short = context.gateway.hub().size_limit().are_disks_short.load(Ordering::Relaxed);
-    if are_short { Err(CommandError::text(DISKS_SHORT)) } else { Ok(()) }
+/// The size of the largest frame that fits into one FOLLOW TAKE. Its arguments count a little more than their bytes.
+fn frame_bytes_max(gateway: &Gateway) -> usize {
+    match gateway.config.value_bytes_max {
+        max @ ..PIECE_BYTES => max,
+        _ => gateway.command_bytes_max() - gateway.command_bytes_max() / 256,
+    }
 }
 
 fn status(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
@@ -190,7 +201,6 @@ fn status(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandE
 
 fn begin(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
     let (source, role, cursor) = (next_name(&mut args)?, next_name(&mut args)?, next_name(&mut args)?);
-    check_disks(context)?;
     let (gateway, is_primary) = (context.gateway.clone(), role == Role::Primary.name());
     Ok(atomic::start(
         async move { gateway.site.begin(source, is_primary, &cursor).await.map(|()| Reply::OK) },
@@ -198,11 +208,16 @@ fn begin(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Co
 }
 
 fn hello(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    let site = context.gateway.site.clone();
+    let (site, frame_bytes_max) = (context.gateway.site.clone(), frame_bytes_max(context.gateway));
     Ok(Pending::later(async move {
-        let (hello, may_follow) = site.hello().await?;
+        let (hello, may_follow) = site.hello(frame_bytes_max).await?;
         Ok(Reply::array([Reply::bulk(hello), Reply::Integer(may_follow.into())]))
     }))
+}
+
+fn discard(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
+    let site = context.gateway.site.clone();
+    Ok(atomic::start(async move { site.discard().await.map(|()| Reply::OK) }))
 }
 
 fn forget(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
@@ -231,7 +246,6 @@ async fn reread(gateway: &Gateway, applied: Applied) {
 }
 
 fn take(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
-    check_disks(context)?;
     if let Some(refusal) = wait_for_indexes(context.gateway) {
         return Ok(refusal);
     }
@@ -245,7 +259,6 @@ fn take(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Com
 
 fn apply(context: &mut SessionContext<'_>, mut args: Args, part: Part) -> Result<Pending, CommandError> {
     let (gateway, from, to) = (context.gateway.clone(), next_name(&mut args)?, next_name(&mut args)?);
-    check_disks(context)?;
     if let Some(refusal) = wait_for_indexes(&gateway) {
         return Ok(refusal);
     }
