@@ -25,6 +25,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::os::random;
 use crate::scenario::Scenario;
+use crate::sites::bulk::BulkLimit;
 
 /// A worker's simulated disk, which outlives the worker's processes. Its clones are handles to the same disk.
 #[derive(Clone)]
@@ -34,6 +35,8 @@ pub(crate) struct Disk {
     pub(crate) stalls: watch::Sender<usize>,
     /// The disk's size limit, or `None` while it is so large that the worker need not look at it.
     pub(crate) capacity: Arc<Mutex<Option<Capacity>>>,
+    /// The size limit of a second site's disk in the story `full-site`. It takes the place of `capacity`.
+    pub(crate) bulk_limit: Arc<Mutex<Option<BulkLimit>>>,
 }
 
 /// The ballot of each cold row, by the row's place. Only these versions take space on a disk of limited size.
@@ -69,6 +72,7 @@ impl Disk {
             memory: MemoryDisk::new(format!("{name}-disk")),
             stalls: watch::Sender::new(0),
             capacity: Arc::default(),
+            bulk_limit: Arc::default(),
         }
     }
 
@@ -97,6 +101,9 @@ impl Disk {
     /// Measures the disk's free space, and returns its usage as the worker's real rules for the reserve judge it. Also
     /// records the least free space seen. A disk without a size limit reports no usage.
     pub(crate) fn usage(&self) -> Usage {
+        if let Some(limit) = &mut *self.bulk_limit.lock() {
+            return limit.usage(self);
+        }
         let Some(capacity) = &mut *self.capacity.lock() else { return Usage::default() };
         let Capacity { total_bytes, cold, reserve, least_free_bytes } = capacity;
         let used = Capacity::OTHER_BYTES + self.partition_bytes(cold).iter().sum::<u64>();

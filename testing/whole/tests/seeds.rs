@@ -48,6 +48,8 @@ fn every_mutant_of_second_sites_is_caught() {
         ("demotion-reused", "forced-promotion"),
         ("promote-unchosen", "rival-sites"),
         ("siblings-unkept", "rival-sites"),
+        ("heir-of-connected", "absent-heir"),
+        ("site-into-reserve", "full-site"),
         ("page-after-mark", "switch"),
         ("trim-unread", "absent-importer"),
         ("expire-ahead-of-source", "absent-importer"),

@@ -1,6 +1,8 @@
 //! The *drills*: the stories in which sites change roles, or in which a source is restored, emptied or replaced. The
 //! [`Ledger`] is written and read throughout, and faults begin around each of the operator's steps.
 
+mod remedies;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +17,7 @@ use super::plan::Story;
 use super::site::{BUSY_LISTS, Site};
 use super::{Sites, deadline};
 use crate::clients::recovery::retry;
+use crate::faults::order_at;
 use crate::os::random::{chance, millis};
 use crate::run::Violation;
 use crate::trace::note;
@@ -63,6 +66,9 @@ impl Drill {
             Story::RestoredSource => vec![self.restored_source(first, second).await?],
             Story::EmptiedSource => vec![self.emptied_source(first, second).await?],
             Story::ForeignSource => vec![self.foreign_source(first, second, &self.sites.all[2]).await?],
+            Story::AbsentHeir => self.absent_heir(first, second, &self.sites.all[2]).await?,
+            Story::FullSite => vec![self.full_site(first, second).await?],
+            Story::LowLimits => vec![self.low_limits(first, second).await?],
         };
         self.ledger.close();
         note!("the faults have ended");
@@ -77,6 +83,8 @@ impl Drill {
         drop(self.follow(source, site).await?);
         self.start_faults();
         sleep(millis(1_000.0, 12_000.0)).await;
+        // The source has to refuse this, or the site could never continue.
+        order_at(source.any_frontend(), "POST", "/admin/shards?count=2").await;
         self.follow(source, site).await
     }
 
@@ -328,7 +336,7 @@ impl Drill {
         self.ledger.release(site);
         // If a stray importer began the copy between two attempts, the second attempt would call for another one.
         let no_strays = self.sites.strays.acquire_many(STRAY_IMPORTERS_MAX as u32).await;
-        site.allow_copy();
+        site.allow_copies(1);
         self.retry_step(|| site.demote(true)).await?;
         drop(no_strays);
         let importer = self.follow(source, site).await?;

@@ -53,9 +53,14 @@ impl SiteFault {
     ];
 
     /// Whether this fault may be injected in `story`. Stray importers are left out where a source is emptied, because
-    /// an emptied cluster would rightly follow whichever source such an importer brings it.
+    /// an emptied cluster would rightly follow whichever source such an importer brings it. A drain needs a
+    /// fourth worker, and the disks of a full site are sized for three.
     pub(super) fn suits(self, story: Story) -> bool {
-        story != Story::EmptiedSource || !matches!(self, Self::SecondImporter | Self::SwappedAddresses)
+        match self {
+            Self::SecondImporter | Self::SwappedAddresses => story != Story::EmptiedSource,
+            Self::Drain => story != Story::FullSite,
+            _ => true,
+        }
     }
 
     pub(super) fn hits_site(self) -> bool {

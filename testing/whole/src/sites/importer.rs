@@ -106,6 +106,12 @@ impl Importer {
         record.wait_for(has_answer).await.expect("the supervisor runs").was_accepted
     }
 
+    /// Waits until one of the importer's processes tries again after an error that contains `advice`.
+    pub(super) async fn advises(&self, advice: &str) {
+        let has_advice = |it: &Record| it.obstacle.as_ref().is_some_and(|why| why.contains(advice));
+        self.record.clone().wait_for(has_advice).await.expect("the supervisor runs");
+    }
+
     /// Whether one of the importer's processes has seen the target follow the source, with its copy complete.
     pub(super) fn has_followed(&self) -> bool {
         self.record.borrow().has_followed

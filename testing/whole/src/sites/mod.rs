@@ -1,6 +1,7 @@
 //! Further sites: whole clusters that follow the first one through the importer that ships, and the operator who
 //! demotes and promotes them. All checks look at them through their sockets.
 
+pub(crate) mod bulk;
 mod comparison;
 pub(crate) mod drills;
 mod faults;

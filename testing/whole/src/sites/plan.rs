@@ -34,6 +34,12 @@ pub(crate) enum Story {
     EmptiedSource,
     /// An importer is pointed at a cluster that the site has never met
     ForeignSource,
+    /// One of two second sites is away at the demotion, and is promoted
+    AbsentHeir,
+    /// The site's disks are full, and the operator does what the importer advises
+    FullSite,
+    /// The site's settings allow less than its source's, and the operator does what the importer advises
+    LowLimits,
 }
 
 impl Story {
@@ -65,7 +71,8 @@ impl Plan {
         };
         let (mut faults, share) = (SiteFault::ALL.to_vec(), pick(&[0.2, 0.4, 0.6]));
         faults.retain(|fault| draws_faults && fault.suits(story) && chance(share));
-        let further_sites = if matches!(story, Story::RivalSites | Story::ForeignSource) { 2 } else { 1 };
+        let further_sites =
+            if matches!(story, Story::RivalSites | Story::ForeignSource | Story::AbsentHeir) { 2 } else { 1 };
         let frontends: &[usize] = if faults.contains(&SiteFault::Failover) { &[2] } else { &[1, 1, 2] };
         let workers = if faults.contains(&SiteFault::Drain) { 4 } else { 3 };
         let sizes = (0..further_sites).map(|_| (pick(frontends), workers)).collect();

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tercet_config::Config;
-use tercet_transfer::embedded;
+use tercet_transfer::embedded::{self, Demotion};
 use tokio::time::{sleep, timeout};
 
 use super::deadline;
@@ -39,8 +39,8 @@ pub(super) struct Site {
     pub(super) layout: Layout,
     /// The disks of the site's workers, in the order of the workers.
     pub(super) disks: Vec<Disk>,
-    /// Whether the story allows one more full copy into this site. A copy that begins without that is a violation.
-    may_be_copied: AtomicBool,
+    /// How many more full copies into this site the story allows. A copy that begins beyond that is a violation.
+    copies_left: AtomicUsize,
 }
 
 /// The names of the keys that [`Site::fill`] writes.
@@ -56,7 +56,7 @@ impl Site {
             0 => run.disks.clone(),
             _ => layout.workers.clone().map(|machine| Disk::new(&run.scenario.name(machine))).collect(),
         };
-        Self { run: run.clone(), number, layout, disks, may_be_copied: AtomicBool::new(number > 0) }
+        Self { run: run.clone(), number, layout, disks, copies_left: usize::from(number > 0).into() }
     }
 
     /// Starts a further site, and waits until it serves.
@@ -88,6 +88,18 @@ impl Site {
         note!("FAULT {self} gets other disks");
         self.disks.iter().enumerate().for_each(|(worker, disk)| replace(worker, disk));
         self.layout.parts().for_each(|part| self.run.act(part, Action::Start));
+    }
+
+    /// Restarts all frontends of the site with the settings that `change` makes of their usual ones.
+    pub(super) async fn restart_with(&self, change: impl Fn(Config) -> Config) {
+        let _shelter = self.run.shelters.shelter(&BTreeSet::from_iter(self.layout.parts())).await;
+        self.layout.frontends.clone().for_each(|machine| self.run.act(machine, Action::SwitchOff));
+        sleep(millis(5.0, 500.0)).await;
+        for machine in self.layout.frontends.clone() {
+            let config = change(self.run.scenario.frontend_config(machine));
+            self.run.act(machine, Action::Install(Program::frontend(config)));
+            self.run.act(machine, Action::Start);
+        }
     }
 
     pub(super) fn any_frontend(&self) -> usize {
@@ -164,9 +176,15 @@ impl Site {
 
     /// Runs `tercet demote` once against a random frontend of this site.
     pub(super) async fn demote(&self, force: bool) -> Result<(), String> {
-        note!("the operator demotes {self}, by force: {force}");
+        self.demote_with(force, false).await
+    }
+
+    /// Runs `tercet demote` like [`Self::demote`], with or without `--allow-absent`.
+    pub(super) async fn demote_with(&self, force: bool, allow_absent: bool) -> Result<(), String> {
+        let demotion = Demotion { force, allow_incomplete: false, allow_absent, timeout: DEMOTION_TIMEOUT };
+        note!("the operator demotes {self}: {demotion:?}");
         self.run.announce();
-        let said = embedded::demote(&self.any_address(), force, DEMOTION_TIMEOUT).await;
+        let said = embedded::demote(&self.any_address(), demotion).await;
         note!("demoting {self} gives {said:?}");
         said.map(drop).map_err(|error| format!("demoting {self}: {error:#}"))
     }
@@ -180,14 +198,15 @@ impl Site {
         said.map(drop).map_err(|error| format!("promoting {self}: {error:#}"))
     }
 
-    pub(super) fn allow_copy(&self) {
-        self.may_be_copied.store(true, Ordering::Relaxed);
+    pub(super) fn allow_copies(&self, count: usize) {
+        self.copies_left.store(count, Ordering::Relaxed);
     }
 
-    /// Records that a copy into this site has begun, and returns whether the story allowed one. The permission is used
-    /// up.
+    /// Records that a copy into this site has begun, and returns whether the story allowed it.
     pub(super) fn note_copy(&self) -> bool {
-        self.may_be_copied.swap(false, Ordering::Relaxed)
+        self.copies_left
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1))
+            .is_ok()
     }
 
     pub(super) fn number(&self) -> usize {
