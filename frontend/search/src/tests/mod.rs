@@ -10,14 +10,14 @@ mod scan;
 mod shapes;
 
 use bytes::Bytes;
-use proptest::test_runner::{Config, RngSeed};
+use proptest::test_runner::Config;
 use tercet_commands::Reply;
 use tercet_commands::testing::{show, words};
 
 use crate::testing::Server;
 
 pub(crate) fn cases(count: u32) -> Config {
-    Config { rng_seed: RngSeed::Fixed(7), failure_persistence: None, ..Config::with_cases(count) }
+    Config { failure_persistence: None, ..Config::with_cases(count) }
 }
 
 #[track_caller]

@@ -74,7 +74,6 @@ pub(super) fn decode(text: &[u8], setting: Option<&str>) -> Option<Directory> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use proptest::test_runner::RngSeed;
 
     use super::*;
     use crate::acl::user::hash;
@@ -107,7 +106,7 @@ user default off sanitize-payload resetchannels -@all";
     const RULE: &str = r"\(?(on|nopass|(~|%R~|%W~|%|&|>|<|#)[*a) \n]{0,2}|[+-](@all|@fast|@admin|@array|vadd|ts\.|select|config)(\|(get|1| ))?|.{0,3})\)?";
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(7), ..ProptestConfig::with_cases(200) })]
+        #![proptest_config(ProptestConfig::with_cases(200))]
 
         #[test]
         fn all_accepted_rules_survive_storage(rules in prop::collection::vec(RULE, 0..60)) {
