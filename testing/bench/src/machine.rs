@@ -6,7 +6,6 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use nix::time::ClockId;
 use serde::Serialize;
 
@@ -71,30 +70,44 @@ pub(crate) fn idle_and_all_ticks() -> anyhow::Result<[f64; 2]> {
     Ok([ticks.iter().skip(3).take(2).sum(), ticks.iter().sum()])
 }
 
+/// Returns the processor time that this thread has used.
+pub(crate) fn thread_time() -> nix::Result<Duration> {
+    ClockId::CLOCK_THREAD_CPUTIME_ID.now().map(Duration::from)
+}
+
 /// Returns the processor time that this thread needs to send itself a fixed number of messages through a socket.
 ///
 /// A virtual machine's speed changes with its neighbours' load, and this figure shows that. It leaves out the wait for
 /// a core, but a busy cluster can still raise it through the caches and cores that they share.
 pub(crate) fn probe() -> anyhow::Result<Duration> {
-    let used = || ClockId::CLOCK_THREAD_CPUTIME_ID.now().map(Duration::from);
     let (mut sender, mut receiver) = UnixStream::pair()?;
-    let (before, mut message) = (used()?, [0; 128]);
+    let (before, mut message) = (thread_time()?, [0; 128]);
     for _ in 0..PROBE_MESSAGES {
         sender.write_all(&message)?;
         receiver.read_exact(&mut message)?;
     }
-    Ok(used()? - before)
+    Ok(thread_time()? - before)
 }
 
 /// Rejects an in-memory file system, where a sync makes nothing durable.
 pub(crate) fn check_is_disk(dir: &Path) -> anyhow::Result<()> {
-    let stat = statfs(dir).with_context(|| dir.display().to_string())?;
     ensure!(
-        stat.filesystem_type() != TMPFS_MAGIC,
+        !is_in_memory(dir).with_context(|| dir.display().to_string())?,
         "{} is in memory, so nothing there is durable: name another place with --dir",
         dir.display()
     );
     Ok(())
+}
+
+#[cfg(target_os = "linux")]
+fn is_in_memory(dir: &Path) -> anyhow::Result<bool> {
+    use nix::sys::statfs::{TMPFS_MAGIC, statfs};
+    Ok(statfs(dir)?.filesystem_type() == TMPFS_MAGIC)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn is_in_memory(_dir: &Path) -> anyhow::Result<bool> {
+    anyhow::bail!("the benchmark needs Linux")
 }
 
 fn time_syncs(dir: &Path) -> anyhow::Result<Option<Spread>> {

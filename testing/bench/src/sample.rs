@@ -101,7 +101,7 @@ mod tests {
     /// An auto-resizing histogram does not grow on a saturating record, which turned milliseconds
     /// into 2 µs.
     #[test]
-    fn long_latencies_are_not_taken_for_short_ones() {
+    fn a_high_latency_is_not_taken_for_a_low_one() {
         for us in [5_000, 1_000_000, 59_000_000] {
             let mut histogram = histogram();
             record(&mut histogram, Duration::from_micros(us));

@@ -3,6 +3,9 @@
 //!
 //! Each seed gets a process of its own, because the product has statics, and aborts when a core panics.
 
+// Elsewhere the program only says that it needs Linux, which leaves the simulated C library out.
+#![cfg_attr(not(target_os = "linux"), allow(dead_code))]
+
 mod clients;
 mod damage;
 mod disk;
@@ -95,6 +98,11 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    if !cfg!(target_os = "linux") {
+        eprintln!("tercet-whole-sim needs Linux, because it replaces functions of its C library");
+        return ExitCode::FAILURE;
+    }
+    #[cfg(target_os = "linux")]
     if let Err(error) = os::fix_addresses() {
         eprintln!("seeds may not repeat exactly, because addresses stay random: {error}");
     }

@@ -129,6 +129,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg(target_os = "linux")]
     fn this_process_has_a_parent() {
         let own = i32::try_from(std::process::id()).unwrap();
         assert_eq!(Stat::of(own).unwrap().parent, nix::unistd::getppid().as_raw());

@@ -59,7 +59,9 @@ impl Fault for NearlyFull {
         for database in cluster.databases().values() {
             let disk = nix::sys::statvfs::statvfs(&database.data)?;
             let blocks = disk.blocks_available().saturating_sub(disk.blocks() / 5);
-            let mut zeros = std::io::Read::take(std::io::repeat(0), blocks * disk.fragment_size());
+            // The widths of these numbers differ between systems.
+            let bytes = u64::try_from(u128::from(blocks) * u128::from(disk.fragment_size()))?;
+            let mut zeros = std::io::Read::take(std::io::repeat(0), bytes);
             let mut ballast = std::fs::File::create(database.data.join("ballast"))?;
             tokio::task::spawn_blocking(move || std::io::copy(&mut zeros, &mut ballast)).await??;
         }

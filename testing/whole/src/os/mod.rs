@@ -2,6 +2,7 @@
 //! that it does follows from the seed, so a run repeats exactly.
 
 pub(crate) mod clock;
+#[cfg(target_os = "linux")]
 mod libc;
 pub(crate) mod network;
 pub(crate) mod process;
@@ -10,16 +11,18 @@ mod threads;
 
 use std::io;
 use std::net::SocketAddr;
-use std::os::unix::process::CommandExt;
 use std::pin::Pin;
-use std::process::Command;
 use std::sync::Arc;
 
 use tercet_os::simulation::{self, BoxFuture, Listener, Simulator, Stream};
 
 /// Starts this program again without address space randomization, unless that is off already. hashbrown seeds its maps
 /// with addresses, so a seed would otherwise not repeat exactly. Child processes inherit the setting.
+#[cfg(target_os = "linux")]
 pub(crate) fn fix_addresses() -> io::Result<()> {
+    use std::os::unix::process::CommandExt;
+    use std::process::Command;
+
     if !libc::stop_randomizing_addresses()? {
         return Ok(());
     }
@@ -29,6 +32,7 @@ pub(crate) fn fix_addresses() -> io::Result<()> {
 /// Replaces this process's clock, randomness and network by simulated ones that follow from `seed`.
 pub(crate) fn simulate(seed: u64) {
     random::seed(seed);
+    #[cfg(target_os = "linux")]
     libc::replace();
     simulation::install(&Os);
 }

@@ -4,8 +4,6 @@ use std::hint::black_box;
 use std::path::PathBuf;
 
 use anyhow::ensure;
-use nix::sys::resource::{UsageWho, getrusage};
-use nix::sys::time::TimeValLike;
 use roaring::RoaringBitmap;
 use serde::Deserialize;
 use tercet_vectors::{Element, Hnsw, Metric, Neighbor, Query, Space, Vector, Vectors};
@@ -144,6 +142,5 @@ fn rate<T>(operations: usize, action: impl Fn() -> T) -> f64 {
 }
 
 fn thread_seconds() -> f64 {
-    let usage = getrusage(UsageWho::RUSAGE_THREAD).expect("a thread may read its own usage");
-    (usage.user_time() + usage.system_time()).num_microseconds() as f64 / 1e6
+    crate::machine::thread_time().expect("a thread may read its own clock").as_secs_f64()
 }
