@@ -15,8 +15,6 @@ pub mod replica;
 mod service;
 pub mod store;
 mod symptoms;
-#[cfg(any(test, feature = "testing"))]
-pub mod testing;
 #[cfg(test)]
 mod tests;
 mod worker;

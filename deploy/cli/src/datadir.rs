@@ -29,6 +29,7 @@ use anyhow::{Context, bail};
 use nix::fcntl::{Flock, FlockArg};
 use rand::distr::{Alphanumeric, SampleString};
 use serde::{Deserialize, Serialize};
+use tercet_machine::places;
 
 use crate::text_file::read_text;
 
@@ -168,8 +169,7 @@ impl DataDir {
     }
 
     pub fn default_root() -> anyhow::Result<PathBuf> {
-        let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-        default_root(nix::unistd::Uid::effective().is_root(), variable("XDG_DATA_HOME"), variable("HOME"))
+        places::default_data_dir()
             .context("neither HOME nor XDG_DATA_HOME is set: say where the data goes with --data-dir")
     }
 
@@ -194,7 +194,7 @@ impl DataDir {
     }
 
     pub fn programs(&self) -> PathBuf {
-        self.root.join("postgresql")
+        places::downloads(&self.root)
     }
 
     pub fn run_dir(&self) -> PathBuf {
@@ -454,15 +454,6 @@ fn now() -> String {
     chrono::Utc::now().format("%Y-%m-%dT%H.%M.%SZ").to_string()
 }
 
-fn default_root(root: bool, xdg: Option<PathBuf>, home: Option<PathBuf>) -> Option<PathBuf> {
-    if root {
-        return Some("/var/lib/tercet".into());
-    }
-    // The XDG specification says that relative paths are to be ignored.
-    let base = xdg.filter(|path| path.is_absolute()).or_else(|| Some(home?.join(".local/share")))?;
-    Some(base.join("tercet"))
-}
-
 /// Creates `dir` and any missing parents. `dir` itself gets `mode`, whatever the umask is.
 pub fn create_dir(dir: &Path, mode: u32) -> anyhow::Result<()> {
     std::fs::create_dir_all(dir)
@@ -478,16 +469,6 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let dir = DataDir::at(&temp.path().join("data")).unwrap();
         (temp, dir)
-    }
-
-    #[test]
-    fn default_places() {
-        let home = Some(PathBuf::from("/home/a"));
-        assert_eq!(default_root(true, None, home.clone()), Some("/var/lib/tercet".into()));
-        assert_eq!(default_root(false, None, home.clone()), Some("/home/a/.local/share/tercet".into()));
-        assert_eq!(default_root(false, Some("/x".into()), home.clone()), Some("/x/tercet".into()));
-        assert_eq!(default_root(false, Some("x".into()), home), Some("/home/a/.local/share/tercet".into()));
-        assert_eq!(default_root(false, None, None), None);
     }
 
     #[test]

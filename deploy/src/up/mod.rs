@@ -52,9 +52,9 @@ use self::account::Account;
 use self::cluster::{Cluster, ControlHandler, Plan, node_of};
 use self::part::{Failure, Kind, PartEvent};
 use self::ports::{Listeners, Ports};
-use self::postgres::find::{self, Installation, NotFound};
+use self::postgres::find::Installation;
 use self::postgres::server::Server;
-use self::postgres::{create, fetch, upgrade};
+use self::postgres::{create, upgrade};
 use self::tls::LocalTls;
 use self::welcome::Call;
 use crate::frontend::Frontend;
@@ -321,17 +321,7 @@ async fn installation(
     major: Option<u32>,
     progress: &Progress,
 ) -> anyhow::Result<Installation> {
-    match find::find(explicit, programs, major) {
-        Ok(installation) => Ok(installation),
-        Err(error) if explicit.is_some() => Err(error).context("--postgres-bin"),
-        // Another download would fail in the same way.
-        Err(error @ NotFound::Broken { .. }) => Err(error.into()),
-        Err(error) => {
-            let wanted = major.unwrap_or(fetch::MAJOR);
-            progress.step(&format!("{error}; fetching PostgreSQL {wanted} (about 12 MB, once)"));
-            fetch::fetch(programs, major).await
-        }
-    }
+    tercet_machine::postgres::find_or_fetch(explicit, programs, major, |text| progress.step(text)).await
 }
 
 /// Reports events from the parts until a shutdown is requested.

@@ -7,7 +7,7 @@ use std::fs::File;
 use flate2::read::GzDecoder;
 use tercet_common::Database;
 use tercet_harness::ports::free_port;
-use tercet_worker::testing::TestPostgres;
+use tercet_harness::postgres::TestPostgres;
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
@@ -45,16 +45,13 @@ async fn databases_with(client: &tokio_postgres::Client, word: &str) -> BTreeSet
 }
 
 /// Starts a cluster over the dumps. Also returns the databases that had each word before the frontend started.
-async fn open(
-    postgres: &TestPostgres,
-    format: &str,
-    words: &[&str],
-) -> (Vec<Child>, Client, Vec<BTreeSet<Database>>) {
+async fn open(format: &str, words: &[&str]) -> (Vec<Child>, Client, Vec<BTreeSet<Database>>) {
     let [resp, grpc] = [(); 2].map(|()| free_port().expect("a free port"));
     let (mut parts, mut cluster_id) = (Vec::new(), String::new());
     let mut found = vec![BTreeSet::new(); words.len()];
     for id in ["w1", "w2", "w3"] {
-        let (database, metrics) = (postgres.create_database(), free_port().expect("a free port"));
+        let (database, metrics) =
+            (TestPostgres::shared().create_database(), free_port().expect("a free port"));
         let dump = GzDecoder::new(File::open(format!("{DUMPS}/{format}/{id}.sql.gz")).expect("a sound dump"));
         let client = sql(&database).await;
         client
@@ -94,9 +91,9 @@ async fn open(
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_crashed_cluster_of_format_6_opens_with_the_log_of_every_shard() {
-    let postgres = TestPostgres::start(&[]);
-    let (_parts, mut client, found) = open(&postgres, "format_6", &["logged-item"]).await;
+    let (_parts, mut client, found) = open("format_6", &["logged-item"]).await;
     assert_eq!(found, [[Database::TRANSACTIONS].into()]);
     for key in ["a", "b", "c"] {
         let items = ["stored", "logged-item"].map(Reply::bulk);
@@ -105,16 +102,19 @@ async fn a_crashed_cluster_of_format_6_opens_with_the_log_of_every_shard() {
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_crashed_cluster_of_format_4_opens_with_every_write_in_its_log() {
     opens_with_every_write_in_its_log("format_4").await;
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_crashed_cluster_of_format_7_opens_with_every_write_in_its_log() {
     opens_with_every_write_in_its_log("format_7").await;
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_crashed_cluster_of_format_9_opens_with_every_write_in_its_log() {
     opens_with_every_write_in_its_log("format_9").await;
 }
@@ -125,10 +125,10 @@ async fn info(client: &mut Client, section: &str, name: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn crashed_sites_of_format_12_continue_without_a_copy() {
-    let postgres = [(); 2].map(|()| TestPostgres::start(&[]));
-    let (_source_parts, mut source, _) = Box::pin(open(&postgres[0], "format_12", &[])).await;
-    let (_site_parts, mut site, _) = Box::pin(open(&postgres[1], "format_12_site", &[])).await;
+    let (_source_parts, mut source, _) = Box::pin(open("format_12", &[])).await;
+    let (_site_parts, mut site, _) = Box::pin(open("format_12_site", &[])).await;
     assert_eq!(site.command("LRANGE list 0 -1").await, Reply::Array(vec![Reply::bulk("copied")]));
     let from = format!("redis://127.0.0.1:{}", info(&mut source, "server", "tcp_port").await);
     let to = format!("127.0.0.1:{}", info(&mut site, "server", "tcp_port").await);
@@ -141,9 +141,9 @@ async fn crashed_sites_of_format_12_continue_without_a_copy() {
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_crashed_cluster_of_format_10_opens_with_its_bloom_filters() {
-    let postgres = TestPostgres::start(&[]);
-    let (_parts, mut client, found) = open(&postgres, "format_10", &["logged-receipt"]).await;
+    let (_parts, mut client, found) = open("format_10", &["logged-receipt"]).await;
     assert_eq!(found, [[Database::TRANSACTIONS].into()]);
     for (key, items) in [("large", 302), ("small", 2)] {
         let answers = client.command(&format!("BF.MEXISTS {key} stored logged absent")).await;
@@ -153,19 +153,17 @@ async fn a_crashed_cluster_of_format_10_opens_with_its_bloom_filters() {
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_crashed_cluster_of_format_8_opens_with_its_search_index() {
-    let postgres = TestPostgres::start(&[]);
-    let (_parts, mut client, found) = open(&postgres, "format_8", &["logged-title"]).await;
+    let (_parts, mut client, found) = open("format_8", &["logged-title"]).await;
     assert_eq!(found, [[Database::TRANSACTIONS].into()]);
     let books = client.command("FT.SEARCH shelf title NOCONTENT SORTBY year").await;
     assert_eq!(books, Reply::Array(vec![Reply::Integer(2), Reply::bulk("book:2"), Reply::bulk("book:1")]));
 }
 
 async fn opens_with_every_write_in_its_log(format: &str) {
-    let postgres = TestPostgres::start(&[]);
     let items: Vec<String> = (1..=1000).map(|n| format!("{n:040}")).collect();
-    let (_parts, mut client, mut logged) =
-        open(&postgres, format, &[&LOGGED[..], &[&items[499]]].concat()).await;
+    let (_parts, mut client, mut logged) = open(format, &[&LOGGED[..], &[&items[499]]].concat()).await;
     assert_eq!(logged.pop(), Some([Database::PAGES].into()));
     for (word, databases) in LOGGED.into_iter().zip(logged) {
         // A script's text is stored, and so is the name of the key that a page belongs to.

@@ -20,17 +20,24 @@ pub struct Binary {
     /// The number of threads of each frontend and worker that this binary starts. `None` leaves threads and writers at
     /// their defaults, which depend on the machine.
     threads: Option<u16>,
+    /// The directory of PostgreSQL's programs, or `None` if the binary is to find them itself.
+    postgres: Option<PathBuf>,
 }
 
 impl Binary {
     pub fn new(path: PathBuf) -> Self {
-        Self { path, threads: None }
+        Self { path, threads: None, postgres: None }
     }
 
     /// Makes every frontend and worker that this binary starts use `threads` threads. A worker also gets two writers,
     /// or one if it has one thread.
     pub fn with_threads(self, threads: u16) -> Self {
         Self { threads: Some(threads), ..self }
+    }
+
+    /// Makes the binary use the programs of PostgreSQL in `bin`, so that it never downloads them into a data directory.
+    pub fn with_postgres(self, bin: &Path) -> Self {
+        Self { postgres: Some(bin.to_owned()), ..self }
     }
 
     /// Finds the `tercet` binary: `explicit` if it is given, and otherwise the one beside the running program. Under
@@ -74,6 +81,9 @@ impl Binary {
             if (name.starts_with("TERCET_") || name.starts_with("AWS_")) && name != "TERCET_POSTGRES_BIN" {
                 command.env_remove(name);
             }
+        }
+        if let Some(bin) = &self.postgres {
+            command.env("TERCET_POSTGRES_BIN", bin);
         }
         if let Some(threads) = self.threads {
             command.env("TERCET_THREADS", threads.to_string());

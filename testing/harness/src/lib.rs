@@ -1,6 +1,6 @@
-//! Shared code for tests and benchmarks: a local cluster, a private Redis, and clients for both.
+//! Shared code for tests and benchmarks: a local cluster, a private Redis or PostgreSQL, and clients for them.
 //!
-//! It drives Tercet through the command line, as a user would, and does not link against it.
+//! It drives Tercet through the command line, as a user would, and links only against its search for PostgreSQL.
 
 pub mod binary;
 pub mod cgroup;
@@ -8,9 +8,11 @@ pub mod client;
 pub mod exit;
 pub mod guest;
 pub mod http;
+pub mod janitor;
 pub mod layout;
 pub mod peer;
 pub mod ports;
+pub mod postgres;
 pub mod processes;
 pub mod progress;
 pub mod redis;

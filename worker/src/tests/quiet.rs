@@ -1,13 +1,13 @@
 //! A warning means that someone should look, so a normal start and stop must log none.
 
 use parking_lot::Mutex;
+use tercet_harness::postgres::TestPostgres;
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
 use super::*;
 use crate::store::PostgresStore;
-use crate::testing::TestPostgres;
 
 /// Keeps what is logged at WARN and ERROR.
 #[derive(Clone, Default)]

@@ -11,18 +11,15 @@ use std::process::Stdio;
 use anyhow::{Context, bail};
 use nix::sys::signal::Signal;
 use tercet_cli::datadir::DataDir;
+use tercet_machine::postgres::{INITDB_OPTIONS, WAL_SEGMENT_MIB};
 use tokio::process::Command;
 use tokio::task::JoinSet;
 
 use super::find::Installation;
-use super::server::SUPERUSER;
 use crate::up::account::Account;
 use crate::up::death;
 
 const SUFFIX: &str = ".incomplete";
-/// The size of a segment of a new database's write-ahead log, in MiB. It is small because all commits wait while a new
-/// segment is filled with zeros. With the usual 16 MiB, that takes a second on a slow disk.
-const WAL_SEGMENT_MIB: u64 = 1;
 /// The number of last lines of a failed program's output that the error shows.
 const OUTPUT_LINES: usize = 15;
 
@@ -69,20 +66,8 @@ pub(super) async fn create_with(
     let template = incomplete("template");
     account.create_private_dir(&template)?;
     let mut initdb = program(installation, account, "initdb");
-    initdb.arg("--pgdata").arg(&template).args([
-        "--username",
-        SUPERUSER,
-        "--encoding=UTF8",
-        // Keys are bytes and never sorted by a language's rules; C is also the fastest and never
-        // changes.
-        "--locale=C",
-        "--auth-local=peer",
-        "--auth-host=reject",
-        // Detects disk corruption. The other replicas then still have a good copy.
-        "--data-checksums",
-        // The copies are synced below; the template itself is thrown away.
-        "--no-sync",
-    ]);
+    // The copies are synced below; the template itself is thrown away.
+    initdb.arg("--pgdata").arg(&template).args(INITDB_OPTIONS).arg("--no-sync");
     initdb.arg(format!("--wal-segsize={wal_segment_mib}"));
     run(initdb, "initdb").await?;
 

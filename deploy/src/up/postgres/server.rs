@@ -13,6 +13,7 @@ use std::process::Stdio;
 
 use nix::sys::signal::Signal;
 use tercet_cli::datadir::DataDir;
+use tercet_machine::postgres::SUPERUSER;
 use tokio::process::Command;
 
 use super::create::scrub;
@@ -22,8 +23,6 @@ use crate::postgres_settings::PostgresSettings;
 use crate::up::account::Account;
 use crate::up::{death, welcome};
 
-/// The database's superuser, as whom the worker connects.
-pub(super) const SUPERUSER: &str = "tercet";
 /// The database that initdb makes.
 const DATABASE: &str = "postgres";
 /// The port number of a worker's PostgreSQL. It is only a part of the socket's name, since there is no TCP

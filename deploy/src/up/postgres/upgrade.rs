@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use tercet_cli::datadir::{DataDir, Manifest};
+use tercet_machine::postgres::SUPERUSER;
 
 use super::create::{self, major_of, program, run};
 use super::find::{self, Installation};
 use super::postmaster::{Place, make_way};
-use super::server::SUPERUSER;
 use crate::progress::Progress;
 use crate::up::account::Account;
 use crate::up::args::UpArgs;

@@ -12,15 +12,6 @@ use tokio::process::Command;
 use super::processes;
 
 const STATEMENT_DEADLINE: Duration = Duration::from_secs(60);
-/// The options that `tercet up` passes to initdb.
-const INITDB: &[&str] = &[
-    "--username=tercet",
-    "--encoding=UTF8",
-    "--locale=C",
-    "--auth-local=peer",
-    "--auth-host=reject",
-    "--data-checksums",
-];
 
 /// The paths of one worker's PostgreSQL.
 #[derive(Clone, Debug)]
@@ -63,7 +54,11 @@ impl Database {
         let (uid, gid) = self.owner()?;
         self.empty()?;
         let mut initdb = Command::new(self.programs.join("initdb"));
-        initdb.arg("--pgdata").arg(&self.data).args(INITDB).current_dir("/");
+        initdb
+            .arg("--pgdata")
+            .arg(&self.data)
+            .args(tercet_machine::postgres::INITDB_OPTIONS)
+            .current_dir("/");
         if nix::unistd::Uid::effective().is_root() {
             initdb.uid(uid).gid(gid);
         }

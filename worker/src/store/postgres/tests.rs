@@ -1,6 +1,6 @@
 //! Tests that need a real PostgreSQL.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -12,6 +12,7 @@ use tercet_common::value::{Field, Hash};
 use tercet_common::{
     Content, DataType, Database, Key, KeyHash, Row, UnixMillis, Value, VectorClock, WorkerId,
 };
+use tercet_harness::postgres::{TestPostgres, on_own_runtime};
 use tokio_postgres::Client;
 
 use super::super::suite::{self, Fixture, batch, promise, read_one, row};
@@ -26,7 +27,6 @@ use super::{
     purge, read, redo,
 };
 use crate::Config;
-use crate::testing::TestPostgres;
 
 mod copies;
 mod damage;
@@ -51,8 +51,7 @@ struct OnPostgres {
 
 impl OnPostgres {
     fn new() -> Self {
-        let server = TestPostgres::shared();
-        Self { server, database: server.create_database() }
+        Self { server: TestPostgres::shared(), database: copy_of_schema() }
     }
 }
 
@@ -112,6 +111,27 @@ async fn database() -> (String, Client) {
     let database = server.create_database();
     let admin = connect(&server.as_superuser(&database)).await;
     (database, admin)
+}
+
+/// Like [`database`], but the migrations have run, so that a store opens it sooner.
+async fn migrated_database() -> (String, Client) {
+    let database = copy_of_schema();
+    let admin = connect(&TestPostgres::shared().as_superuser(&database)).await;
+    (database, admin)
+}
+
+/// Creates a database on the shared server that has the current schema, and belongs to no worker yet.
+fn copy_of_schema() -> String {
+    static ORIGINAL: LazyLock<String> = LazyLock::new(|| {
+        let database = TestPostgres::shared().create_database();
+        on_own_runtime(async {
+            let store = store(&database);
+            let mut control = store.connect().await.unwrap();
+            Box::pin(open::migrate(&mut control.client, &store.target)).await.unwrap();
+        });
+        database
+    });
+    TestPostgres::shared().copy_database(&ORIGINAL)
 }
 
 async fn alter_database(admin: &Client, change: &str) {
@@ -245,7 +265,7 @@ async fn a_server_killed_in_mid_commit_leaves_it_unknown_and_heals() {
 #[tokio::test]
 async fn a_commit_that_is_cancelled_has_not_happened_and_one_whose_backend_is_ended_may_have() {
     for (end, aborted) in [("pg_cancel_backend", true), ("pg_terminate_backend", false)] {
-        let (database, admin) = database().await;
+        let (database, admin) = migrated_database().await;
         let store = opened(&database).await;
         put(&store, row("k", 1, "v")).await;
         admin.batch_execute(LOCK_ALL_ROWS).await.unwrap();
@@ -273,7 +293,7 @@ async fn orphan(database: &str) -> (Client, Pid) {
 
 #[tokio::test]
 async fn an_orphaned_backend_is_ended_before_anything_is_read() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     put(&store, row("k", 1, "v")).await;
     let (orphan, _) = orphan(&database).await;
@@ -337,7 +357,7 @@ async fn synchronous_commit_is_turned_on_and_a_stronger_setting_is_kept() {
 
 #[tokio::test]
 async fn a_schema_from_the_future_is_refused() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     let newer = "INSERT INTO tercet.schema_history (version, name, applied_on, checksum) \
                  VALUES (999, 'future', '2026-01-01T00:00:00Z', '1')";
@@ -348,7 +368,7 @@ async fn a_schema_from_the_future_is_refused() {
 
 #[tokio::test]
 async fn a_database_of_another_worker_or_cluster_is_refused() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     opened(&database).await.close().await;
     let generation = async || {
         let row = admin.query_one("SELECT boot_generation FROM tercet.identity", &[]).await.unwrap();
@@ -381,7 +401,7 @@ async fn transient_and_permanent_errors_are_distinguished() {
 
 #[tokio::test]
 async fn dead_pooled_connections_are_noticed() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     put(&store, row("k", 1, "v")).await;
     assert!(read_one(&store, "k").await.is_some());
@@ -395,7 +415,7 @@ async fn dead_pooled_connections_are_noticed() {
 
 #[tokio::test]
 async fn the_end_of_the_control_connection_is_the_end_of_the_store() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     let end_control = "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE locktype = 'advisory' \
          AND database = (SELECT oid FROM pg_database WHERE datname = current_database())";
@@ -411,7 +431,7 @@ async fn the_end_of_the_control_connection_is_the_end_of_the_store() {
 
 #[tokio::test]
 async fn a_store_that_was_taken_over_makes_no_new_connection() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     let (session, mut earlier) = (store.session().unwrap(), Vec::new());
     admin
@@ -452,7 +472,7 @@ async fn an_error_of_the_server_aborts_cleanly() {
 
 #[tokio::test]
 async fn flushed_rows_are_eventually_deleted() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     let partition = row("{t}", 0, "").key.partition();
     let elsewhere = row("elsewhere", 1, "v");
@@ -491,7 +511,7 @@ async fn flushed_rows_are_eventually_deleted() {
 /// arrives. That row must stay.
 #[tokio::test]
 async fn rows_below_a_flush_that_was_lowered_stay() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     put(&store, row("{t}flushed", 5, "v")).await;
     let none = PartitionChange::none(row("{t}", 0, "").key.partition());
@@ -527,7 +547,7 @@ async fn at_commit(admin: &Client, action: &str) {
 
 #[tokio::test]
 async fn a_change_whose_commit_is_not_answered_is_unknown_and_heals() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     let partition = row("{t}", 0, "").key.partition();
     let change = |seq| PartitionChange {
@@ -550,7 +570,7 @@ async fn a_change_whose_commit_is_not_answered_is_unknown_and_heals() {
 
 #[tokio::test]
 async fn a_renewal_of_the_identity_whose_commit_is_not_answered_loses_the_store() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     let before = store.open().await.unwrap().identity.worker_uuid;
     let at_renewal = |action: &str| {
@@ -577,7 +597,7 @@ async fn a_renewal_of_the_identity_whose_commit_is_not_answered_loses_the_store(
 
 #[tokio::test]
 async fn a_change_that_breaks_before_its_commit_never_happened() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     put(&store, row("{t}k", 1, "v")).await;
     admin.batch_execute(LOCK_ALL_ROWS).await.unwrap();
@@ -602,7 +622,7 @@ async fn a_change_that_breaks_before_its_commit_never_happened() {
 
 #[tokio::test]
 async fn the_journal_is_reported_up_to_the_first_commit_in_flight() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     put(&store, row("{t}a", 1, "v")).await;
     admin.batch_execute(LOCK_ALL_ROWS).await.unwrap();
@@ -627,7 +647,7 @@ fn last_rows(rows: u64) -> maintain::Retention {
 
 #[tokio::test]
 async fn a_journal_of_large_commits_is_pruned_by_size() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     for seq in 1..=300 {
         store.commit(batch((0..20).map(|i| row(&format!("{{t}}{i}"), seq, "v")))).await;
@@ -648,7 +668,7 @@ async fn a_journal_of_large_commits_is_pruned_by_size() {
 
 #[tokio::test]
 async fn a_journal_that_was_pruned_says_so() {
-    let (database, _) = database().await;
+    let (database, _) = migrated_database().await;
     let store = opened(&database).await;
     for seq in 1..=9 {
         put(&store, row(&format!("{{t}}{seq}"), seq, "v")).await;
@@ -668,7 +688,7 @@ async fn a_journal_that_was_pruned_says_so() {
 
 #[tokio::test]
 async fn rows_are_estimated() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     store.commit(batch((0..100).map(|i| row(&i.to_string(), 1, "v")))).await;
     assert_eq!(count(&admin, "entry").await, 100);
@@ -680,7 +700,7 @@ async fn rows_are_estimated() {
 /// Hundreds of keys may be asked for at once, before anybody knows how large their values are.
 #[tokio::test]
 async fn large_values_come_as_many_at_once_as_there_is_room_for() {
-    let (database, _) = database().await;
+    let (database, _) = migrated_database().await;
     let store = opened(&database).await;
     let value = "x".repeat(1024 * 1024);
     let rows: Vec<_> =
@@ -699,7 +719,7 @@ async fn large_values_come_as_many_at_once_as_there_is_room_for() {
 /// and may have been read.
 #[tokio::test]
 async fn a_row_that_was_written_counts_as_stored_whatever_came_after() {
-    let (database, _) = database().await;
+    let (database, _) = migrated_database().await;
     let store = opened(&database).await;
     let mine = batch([row("{t}a", 5, "mine"), row("{t}b", 5, "mine")]);
     put(&store, row("{t}a", 9, "later")).await;
@@ -717,7 +737,7 @@ async fn a_row_that_was_written_counts_as_stored_whatever_came_after() {
 
 #[tokio::test]
 async fn a_commit_that_nobody_waits_for_loses_the_store() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     put(&store, row("k", 1, "v")).await;
     admin.batch_execute(LOCK_ALL_ROWS).await.unwrap();
@@ -736,7 +756,7 @@ async fn a_commit_that_nobody_waits_for_loses_the_store() {
 
 #[tokio::test]
 async fn a_checkpoint_lets_the_journal_be_pruned() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     let incarnation = row("k", 1, "").ballot.term.incarnation;
     for seq in 1..=9 {
@@ -766,7 +786,7 @@ async fn a_checkpoint_lets_the_journal_be_pruned() {
 
 #[tokio::test]
 async fn a_checkpoint_beside_commits_loses_nothing() {
-    let (database, _) = database().await;
+    let (database, _) = migrated_database().await;
     let store = opened(&database).await;
     let commits = async {
         for seq in 1..=60 {
@@ -788,7 +808,7 @@ async fn a_checkpoint_beside_commits_loses_nothing() {
 /// The sweeper asks every second: what it does must not grow with the keys that have not expired.
 #[tokio::test]
 async fn every_statement_by_key_goes_through_its_index() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     let many = "INSERT INTO tercet.entry SELECT i % 1024, 1, decode(md5(i::text), 'hex'), 1, 1, 1, i, \
                 NULL, 'k', '', 'v' FROM generate_series(1, 20000) AS i";
@@ -854,7 +874,7 @@ async fn every_statement_by_key_goes_through_its_index() {
 
 #[tokio::test]
 async fn the_view_shows_arbitrary_bytes_readably() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     put(&store, row("gr\u{fc}n", 1, "wert")).await;
     put(&store, Row { content: Content::Tombstone, ..row("gone", 2, "") }).await;
@@ -882,7 +902,7 @@ async fn the_view_shows_arbitrary_bytes_readably() {
 
 #[tokio::test]
 async fn a_conflict_is_two_rows_of_one_incident() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     let large = Content::string(vec![b'v'; CONFLICT_BYTES_MAX], None);
     let tombstone = Row { content: Content::Tombstone, ..row("a", 1, "") };
@@ -910,7 +930,7 @@ async fn a_conflict_is_two_rows_of_one_incident() {
 
 #[tokio::test]
 async fn every_table_and_column_is_explained() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     opened(&database).await;
     let sql = "SELECT c.relname || coalesce('.' || a.attname, '') \
          FROM pg_class AS c LEFT JOIN LATERAL (SELECT attname, attnum FROM pg_attribute \
@@ -942,7 +962,7 @@ async fn a_restored_database_repeats_no_boot_generation() {
 
 #[tokio::test]
 async fn rows_go_to_the_log_and_then_to_the_table_and_the_log_is_emptied() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     log(&store, [row("a", 1, "old"), row("b", 1, "v")]).await;
     log(&store, [row("a", 2, "new")]).await;
@@ -959,7 +979,7 @@ async fn rows_go_to_the_log_and_then_to_the_table_and_the_log_is_emptied() {
 async fn a_partition_with_many_logged_rows_reaches_the_table_in_short_transactions() {
     const COMMIT_ROWS: usize = 200;
     let rows = Vec::from_iter((0..3 * redo::STATEMENT_ROWS_MAX).map(|n| row(&format!("{{t}}{n}"), 1, "v")));
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     admin.batch_execute(HOLD_THE_TABLE_BACK).await.unwrap();
     for commit in rows.chunks(COMMIT_ROWS) {
@@ -976,7 +996,7 @@ async fn a_partition_with_many_logged_rows_reaches_the_table_in_short_transactio
 
 #[tokio::test]
 async fn rows_that_are_only_in_the_redo_log_survive_a_crash() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     admin.batch_execute(HOLD_THE_TABLE_BACK).await.unwrap();
     log(&store, [row("a", 1, "v"), row("b", 1, "v")]).await;
@@ -997,7 +1017,7 @@ async fn rows_that_are_only_in_the_redo_log_survive_a_crash() {
 
 #[tokio::test]
 async fn an_evicted_row_does_not_come_back_from_the_redo_log() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     let elsewhere = row("elsewhere", 1, "v");
     let partition = row("{t}", 0, "").key.partition();
@@ -1025,7 +1045,7 @@ async fn an_evicted_row_does_not_come_back_from_the_redo_log() {
 
 #[tokio::test]
 async fn a_row_that_goes_to_the_table_at_once_takes_the_place_of_the_one_in_the_log() {
-    let (database, _) = database().await;
+    let (database, _) = migrated_database().await;
     let store = opened(&database).await;
     log(&store, [row("a", 1, "small")]).await;
     let large = row("a", 2, &"x".repeat(5_000));
@@ -1049,7 +1069,7 @@ async fn a_row_that_goes_to_the_table_at_once_takes_the_place_of_the_one_in_the_
 #[tokio::test]
 async fn the_store_with_a_redo_log_answers_like_the_one_in_memory() {
     use rand::{RngExt, SeedableRng};
-    let (database, _) = database().await;
+    let (database, _) = migrated_database().await;
     let (store, disk) = (opened(&database).await, MemoryDisk::new("model"));
     let model = disk.store();
     model.open().await.unwrap();
@@ -1139,7 +1159,7 @@ async fn the_store_with_a_redo_log_answers_like_the_one_in_memory() {
 
 #[tokio::test]
 async fn an_estimate_includes_the_redo_log_and_folding_changes_no_count() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     let rows = |keys: std::ops::Range<u32>, seq| keys.map(move |n| row(&format!("k{n}"), seq, "v"));
     let all = || tercet_common::PartitionId::all().collect();
@@ -1168,7 +1188,7 @@ async fn an_estimate_includes_the_redo_log_and_folding_changes_no_count() {
 
 #[tokio::test]
 async fn the_view_of_elements_shows_only_live_ones() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     let times = [("past", Some(UnixMillis(5))), ("future", Some(UnixMillis(4 << 40))), ("none", None)];
     let mut hash = Hash::default();
@@ -1193,7 +1213,7 @@ async fn the_view_of_elements_shows_only_live_ones() {
 
 #[tokio::test]
 async fn only_tables_that_have_changed_much_are_vacuumed() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     // A backend reports its statistics when it ends.
     let churn = "ALTER TABLE tercet.redo SET (autovacuum_enabled = off); \

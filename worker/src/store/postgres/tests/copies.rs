@@ -38,7 +38,7 @@ async fn check_first_is_superseded(
 
 #[tokio::test]
 async fn a_copy_of_new_keys_is_stored_with_one_journal_row() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     let outcome = store.change(copied(5)).await;
     let CommitOutcome::Committed { rows, .. } = outcome else { panic!("{outcome:?}") };
@@ -49,7 +49,7 @@ async fn a_copy_of_new_keys_is_stored_with_one_journal_row() {
 
 #[tokio::test]
 async fn a_copy_replaces_lower_versions_and_keeps_higher_ones() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let (store, change) = (opened(&database).await, copied(5));
     let higher = version_of(&change, 0, 9);
     put(&store, higher.clone()).await;
@@ -59,7 +59,7 @@ async fn a_copy_replaces_lower_versions_and_keeps_higher_ones() {
 
 #[tokio::test]
 async fn a_copy_keeps_a_higher_version_that_is_committed_after_its_key_was_seen_to_be_new() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let (store, change) = (opened(&database).await, copied(5));
     let higher = version_of(&change, 0, 9);
     admin.batch_execute("BEGIN").await.unwrap();

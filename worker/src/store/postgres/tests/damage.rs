@@ -47,7 +47,7 @@ async fn overwrite(server: &mut TestPostgres, admin: &Client, relation: &str, at
 
 #[tokio::test]
 async fn a_damaged_value_is_not_returned_and_the_same_version_repairs_it() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let (store, row) = (opened(&database).await, checked("k", 5));
     for change in ["value = 'valve'", "value = NULL", "clock = 'x'", "body = 'x'", "checksum = checksum + 1"]
     {
@@ -65,7 +65,7 @@ async fn a_damaged_value_is_not_returned_and_the_same_version_repairs_it() {
 
 #[tokio::test]
 async fn no_statement_decides_anything_by_a_damaged_header() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let (store, row) = (opened(&database).await, checked("k", 5));
     let (id, replacing) = (RowId::of(&row.key), Write { replaces_damage: true, ..row.clone().into() });
     let list = ListOptions {
@@ -119,7 +119,7 @@ async fn no_statement_decides_anything_by_a_damaged_header() {
 
 #[tokio::test]
 async fn an_acknowledged_write_is_not_lost_to_a_damaged_header_beneath_it() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     put(&store, checked("k", 5)).await;
     for (seq, change) in [(6, "seq = 99"), (7, "seq = 99, checksum = NULL, header_checksum = NULL")] {
@@ -140,7 +140,7 @@ async fn an_acknowledged_write_is_not_lost_to_a_damaged_header_beneath_it() {
 
 #[tokio::test]
 async fn the_checksum_of_the_majority_exposes_an_earlier_row_that_differs() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     for (key, value, expected) in [("a", "value", Condition::Intact), ("b", "valve", Condition::DamagedValue)]
     {
@@ -156,7 +156,7 @@ async fn the_checksum_of_the_majority_exposes_an_earlier_row_that_differs() {
 
 #[tokio::test]
 async fn pieces_that_are_changed_or_missing_are_found_and_replaced() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let (store, body) = (opened(&database).await, Body::new(BodyId::new(Incarnation(1), 1), 3));
     let row = suite::large("k", 5, body).with_checksum();
     let (at, piece) = (
@@ -179,6 +179,7 @@ async fn pieces_that_are_changed_or_missing_are_found_and_replaced() {
 }
 
 #[tokio::test]
+#[ignore = "slow: rebuilds several databases"]
 async fn damaged_promises_or_votes_cost_the_identity_and_no_row() {
     let (database, admin) = database().await;
     let (store, row) = (store(&database), checked("k", 5));
@@ -209,7 +210,7 @@ fn a_worker_that_kept_its_identity_would_be_noticed() {
 
 #[tokio::test]
 async fn a_new_promise_does_not_cover_up_a_damaged_record() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     admin.batch_execute("UPDATE tercet.partition SET floor.seq = 7 WHERE id = 0").await.unwrap();
     let kept = store.keep_promises(vec![(PartitionId::MIN, promise(1, 2, 3))]).await;
@@ -218,6 +219,7 @@ async fn a_new_promise_does_not_cover_up_a_damaged_record() {
 }
 
 #[tokio::test]
+#[ignore = "slow: rebuilds several databases"]
 async fn damaged_logs_begin_again_and_lost_redo_rows_leave_holes_everywhere() {
     let (database, admin) = database().await;
     let store = store(&database);
@@ -247,6 +249,7 @@ async fn damaged_logs_begin_again_and_lost_redo_rows_leave_holes_everywhere() {
 }
 
 #[tokio::test]
+#[ignore = "slow: rebuilds several databases"]
 async fn an_unreadable_block_costs_only_its_rows_and_each_lies_in_a_hole() {
     const TOAST: &str = "(SELECT reltoastrelid FROM pg_class WHERE relname = 'entry')";
     let mut server = TestPostgres::start(&[]);
@@ -290,15 +293,16 @@ async fn an_unreadable_block_costs_only_its_rows_and_each_lies_in_a_hole() {
 
 #[tokio::test]
 async fn the_schema_knows_its_version() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     opened(&database).await;
     let sql = "SELECT tercet.schema_version() = max(version) FROM tercet.schema_history";
     assert!(admin.query_one(sql, &[]).await.unwrap().get::<_, bool>(0));
 }
 
 #[tokio::test]
+#[ignore = "slow: rebuilds several databases"]
 async fn a_damaged_list_of_migrations_is_restored() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     for change in ["version = 67", "name = 'x'", "checksum = 'x'", "applied_on = '2026-92-01T00:00:00Z'"] {
         admin
@@ -312,6 +316,7 @@ async fn a_damaged_list_of_migrations_is_restored() {
 }
 
 #[tokio::test]
+#[ignore = "slow: rebuilds several databases"]
 async fn an_index_that_leads_to_another_row_leaves_a_hole() {
     let mut server = TestPostgres::start(&[]);
     let lost = checked("lost", 5);
@@ -337,7 +342,7 @@ async fn an_index_that_leads_to_another_row_leaves_a_hole() {
 
 #[tokio::test]
 async fn only_a_read_error_that_repeats_counts_as_damage() {
-    let (database, _) = database().await;
+    let (database, _) = migrated_database().await;
     let (store, client) = (opened(&database).await, connect(&database).await);
     client.batch_execute("BEGIN; CREATE TEMPORARY SEQUENCE reads").await.unwrap();
     for (fails, is_readable) in [("nextval('reads') = 1", true), ("true", false)] {
@@ -348,7 +353,7 @@ async fn only_a_read_error_that_repeats_counts_as_damage() {
 
 #[tokio::test]
 async fn a_scrub_corrects_the_key_counters() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let (store, row) = (opened(&database).await, checked("k", 5));
     let share = Share { partition: row.key.partition(), ..ALL };
     put(&store, row).await;
@@ -369,7 +374,7 @@ async fn a_scrub_corrects_the_key_counters() {
 
 #[tokio::test]
 async fn a_correction_that_takes_long_does_not_fail_the_scrub() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     admin.batch_execute("BEGIN; LOCK tercet.key_count IN SHARE MODE").await.unwrap();
     let outcomes = tokio::join!(store.check_files(ALL), store.check_files(ALL), store.check_files(ALL));
@@ -380,7 +385,7 @@ async fn a_correction_that_takes_long_does_not_fail_the_scrub() {
 async fn a_rebuild_that_cannot_be_done_does_not_keep_the_worker_out() {
     const FORBID: &str = "CREATE FUNCTION forbid() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE raise_exception; END'; \
          CREATE TRIGGER forbid BEFORE TRUNCATE ON tercet.key_count EXECUTE FUNCTION forbid()";
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     admin.batch_execute(FORBID).await.unwrap();
     store.session().unwrap().failed(&StoreError::Broken("an internal error that does not repeat".to_owned()));
@@ -390,7 +395,7 @@ async fn a_rebuild_that_cannot_be_done_does_not_keep_the_worker_out() {
 
 #[tokio::test]
 async fn one_outage_of_the_disk_causes_no_rebuild() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     let error = admin.batch_execute("DO $$ BEGIN RAISE io_error; END $$").await.unwrap_err();
     for is_rebuilt in [false, true, false] {

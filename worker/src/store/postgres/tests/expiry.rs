@@ -24,7 +24,7 @@ async fn sweep(store: &PostgresStore, by: i64) -> Vec<Row> {
 async fn each_round_takes_the_oldest_rows_of_a_backlog_until_none_is_left() {
     const ROWS: usize = 2 * EXPIRED_ROWS_MAX + 10;
     for step in [1, 0] {
-        let (database, _) = database().await;
+        let (database, _) = migrated_database().await;
         let store = opened(&database).await;
         store.commit(batch((0..ROWS as i64).map(|n| expiring(&format!("{{t}}{n}"), 1, n * step)))).await;
         let first = sweep(&store, 100_000).await;
@@ -40,7 +40,7 @@ async fn each_round_takes_the_oldest_rows_of_a_backlog_until_none_is_left() {
 
 #[tokio::test]
 async fn rows_whose_tombstones_wait_in_the_memtable_are_not_read_over_and_over() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     store.commit(batch((0..100).map(|n| expiring(&format!("k{n}"), 1, n)))).await;
     admin.batch_execute(HOLD_THE_TABLE_BACK).await.unwrap();
@@ -52,7 +52,7 @@ async fn rows_whose_tombstones_wait_in_the_memtable_are_not_read_over_and_over()
 
 #[tokio::test]
 async fn a_row_that_arrives_after_its_expiry_is_found() {
-    let (database, _) = database().await;
+    let (database, _) = migrated_database().await;
     let store = opened(&database).await;
     for (key, at) in [("{t}later", 900), ("{t}earlier", 5)] {
         put(&store, expiring(key, 1, at)).await;
@@ -62,7 +62,7 @@ async fn a_row_that_arrives_after_its_expiry_is_found() {
 
 #[tokio::test]
 async fn an_estimate_samples_a_backlog_and_leaves_later_counts_exact() {
-    let (database, _) = database().await;
+    let (database, _) = migrated_database().await;
     let store = opened(&database).await;
     store.commit(batch((0..10_000).map(|n| expiring(&format!("{{t}}{n}"), 1, n)))).await;
     let all = || PartitionId::all().collect();
@@ -77,7 +77,7 @@ async fn an_estimate_samples_a_backlog_and_leaves_later_counts_exact() {
 
 #[tokio::test]
 async fn an_estimate_shows_a_database_whose_only_live_key_the_sample_misses() {
-    let (database, _) = database().await;
+    let (database, _) = migrated_database().await;
     let store = opened(&database).await;
     let mut rows = Vec::from_iter((0..10_000).map(|n| expiring(&format!("{{t}}{n}"), 1, 5)));
     let last = rows.iter_mut().max_by_key(|row| row.key.hash()).unwrap();

@@ -41,7 +41,7 @@ async fn answers(
 
 #[tokio::test]
 async fn every_kind_of_change_shows_in_the_next_answer() {
-    let (database, _) = database().await;
+    let (database, _) = migrated_database().await;
     let (store, disk) = (opened(&database).await, MemoryDisk::new("model"));
     let model = disk.store();
     model.open().await.unwrap();
@@ -83,7 +83,7 @@ async fn every_kind_of_change_shows_in_the_next_answer() {
 
 #[tokio::test]
 async fn a_small_database_beside_a_large_one_needs_no_statement() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     let many = |database| batch((0..EXCERPT_ROWS_MAX + 9).map(|n| row_in(database, &n.to_string(), 1)));
     for database in [0, 1] {
@@ -113,7 +113,7 @@ async fn a_small_database_beside_a_large_one_needs_no_statement() {
 
 #[tokio::test]
 async fn keys_that_are_wrongly_taken_for_new_are_written_all_the_same() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     let (session, id) = (store.session().unwrap(), row("{t}", 0, "").key.partition());
     for seq in 1..=3 {
@@ -130,7 +130,7 @@ async fn keys_that_are_wrongly_taken_for_new_are_written_all_the_same() {
 
 #[tokio::test]
 async fn a_row_that_is_overwritten_while_a_collection_waits_for_it_stays() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     let mut rows = [row("{t}a", 1, "v"), row("{t}b", 1, "v")];
     rows.sort_by_key(place_of);
@@ -150,7 +150,7 @@ async fn a_row_that_is_overwritten_while_a_collection_waits_for_it_stays() {
 
 #[tokio::test]
 async fn a_row_that_is_overwritten_while_the_purge_waits_for_it_stays() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     store.commit(batch([row("a", 1, "v"), row("b", 1, "v")])).await;
     admin.batch_execute("BEGIN; UPDATE tercet.entry SET seq = 9 WHERE key = 'a'").await.unwrap();

@@ -47,7 +47,7 @@ async fn locks_snapshots_and_settings_are_named_while_they_last() {
 
 #[tokio::test]
 async fn a_truncated_table_becomes_a_hole_and_a_vacuumed_one_does_not() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     put(&store, row("k", 1, "v")).await;
     until("the row is in the table", async || count(&admin, "entry").await == 1).await;
@@ -62,7 +62,7 @@ async fn a_truncated_table_becomes_a_hole_and_a_vacuumed_one_does_not() {
 
 #[tokio::test]
 async fn a_truncation_is_noticed_although_the_worker_was_not_running() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     put(&store, row("k", 1, "v")).await;
     until("the row is in the table", async || count(&admin, "entry").await == 1).await;
@@ -76,7 +76,7 @@ async fn a_truncation_is_noticed_although_the_worker_was_not_running() {
 
 #[tokio::test]
 async fn a_read_only_session_is_not_ended_whatever_its_application_name() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     admin.batch_execute("CREATE ROLE analyst LOGIN").await.unwrap();
     let reader = connect(&format!("{database} user=analyst")).await;

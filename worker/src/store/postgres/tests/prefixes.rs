@@ -30,7 +30,7 @@ async fn listed(store: &PostgresStore, prefix: &[u8], limit: usize) -> BTreeSet<
 
 #[tokio::test]
 async fn a_large_table_gets_an_index_that_finds_rare_prefixes_and_is_scrubbed() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     let (session, long) = (store.session().unwrap(), [b'r'; 5_000]);
     let rare: [&[u8]; 8] = [b"r", b"r\0", b"r:1", b"r\xff\xff", b"s", &[0xff; 200], &long[..129], &long];

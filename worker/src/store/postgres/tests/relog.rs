@@ -34,7 +34,7 @@ fn by_place(mut rows: Vec<Row>) -> Vec<Row> {
 
 #[tokio::test]
 async fn an_eviction_writes_no_row_to_the_table_and_a_crash_undoes_none_of_it() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     let session = store.session().unwrap();
     let _turn = session.apply_turns[blocker().key.partition().index()].lock().await;
@@ -61,7 +61,7 @@ async fn an_eviction_writes_no_row_to_the_table_and_a_crash_undoes_none_of_it() 
 
 #[tokio::test]
 async fn a_batch_that_was_chosen_before_an_eviction_does_not_bring_the_row_back() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     let session = store.session().unwrap();
     let turn = session.apply_turns[blocker().key.partition().index()].lock().await;
@@ -79,7 +79,7 @@ async fn a_batch_that_was_chosen_before_an_eviction_does_not_bring_the_row_back(
 
 #[tokio::test]
 async fn an_eviction_that_cannot_log_the_other_rows_has_no_effect() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     let session = store.session().unwrap();
     let _turn = session.apply_turns[blocker().key.partition().index()].lock().await;
@@ -97,7 +97,7 @@ async fn an_eviction_that_cannot_log_the_other_rows_has_no_effect() {
 
 #[tokio::test]
 async fn a_scan_under_way_keeps_an_evicted_row_in_the_memtable_and_does_not_hold_the_journal_back() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     let session = store.session().unwrap();
     let _turn = session.apply_turns[blocker().key.partition().index()].lock().await;
@@ -116,7 +116,7 @@ async fn a_scan_under_way_keeps_an_evicted_row_in_the_memtable_and_does_not_hold
 
 #[tokio::test]
 async fn an_eviction_that_is_abandoned_after_its_commit_loses_the_store() {
-    let (database, _) = database().await;
+    let (database, _) = migrated_database().await;
     let store = opened(&database).await;
     let session = store.session().unwrap();
     let _turn = session.apply_turns[blocker().key.partition().index()].lock().await;
@@ -131,7 +131,7 @@ async fn an_eviction_that_is_abandoned_after_its_commit_loses_the_store() {
 
 #[tokio::test]
 async fn an_eviction_that_waits_for_a_batch_leaves_the_permits_to_other_repairs() {
-    let (database, _) = database().await;
+    let (database, _) = migrated_database().await;
     let store = opened(&database).await;
     let (session, change) = (store.session().unwrap(), eviction(&[("{t}dead", 5)]));
     let turn = session.apply_turns[change.partition.index()].lock().await;

@@ -8,7 +8,7 @@ use crate::store::Disk;
 
 #[tokio::test]
 async fn deleted_rows_count_as_room_and_not_as_data() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let (store, value) = (opened(&database).await, "v".repeat(20_000));
     let rows = (0..200).map(|n| row(&n.to_string(), 1, &value));
     assert!(matches!(store.commit(batch(rows)).await, CommitOutcome::Committed { .. }));

@@ -147,7 +147,7 @@ async fn an_identity_that_lacks_a_promise_cannot_be_taken_back() {
 
 #[tokio::test]
 async fn a_damaged_row_of_a_log_is_set_aside_too() {
-    let (database, admin) = database().await;
+    let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     admin.batch_execute("INSERT INTO tercet.redo VALUES (1e15, '\\x00', 0)").await.unwrap();
     assert!(matches!(store.open().await, Err(StoreError::Broken(_))));

@@ -14,7 +14,7 @@ async fn each_sslmode_checks_what_it_promises() {
     let mut server = TestPostgres::start(&[]);
     let database = server.create_database();
     let (_, login) = database.split_once(' ').unwrap();
-    let port = server.listen_with_tls(&identity, &authority.ca());
+    let port = server.listen_with_tls(&identity.cert, &identity.key, &authority.ca());
 
     let (ours, other) = (ours.display(), other.ca().display().to_string());
     let own = format!("sslcert={ours}/w1.crt sslkey={ours}/w1.key");

@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 
 /// The oldest major version of PostgreSQL that a new local cluster accepts. It is the oldest that PostgreSQL's
 /// community supported when this was written.
-pub(in crate::up) const MAJOR_MIN: u32 = 13;
+pub const MAJOR_MIN: u32 = 13;
 
 /// The directories in which packages install `initdb` and `postgres`. One `*` stands for the rest of a directory's
 /// name.
@@ -28,16 +28,16 @@ const PLACES: &[&str] = &[
 
 /// An installation of PostgreSQL: the directory of its programs, and their version.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::up) struct Installation {
-    pub(in crate::up) bin: PathBuf,
-    pub(in crate::up) version: Version,
+pub struct Installation {
+    pub bin: PathBuf,
+    pub version: Version,
 }
 
 /// A version of PostgreSQL, such as `15.13`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::up) struct Version {
-    pub(in crate::up) major: u32,
-    pub(in crate::up) minor: u32,
+pub struct Version {
+    pub major: u32,
+    pub minor: u32,
 }
 
 impl fmt::Display for Version {
@@ -47,14 +47,14 @@ impl fmt::Display for Version {
 }
 
 impl Installation {
-    pub(in crate::up) fn program(&self, name: &str) -> PathBuf {
+    pub fn program(&self, name: &str) -> PathBuf {
         self.bin.join(name)
     }
 }
 
 /// Why no usable installation was found.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(in crate::up) enum NotFound {
+pub enum NotFound {
     #[error("there is no PostgreSQL on this machine")]
     Nowhere,
     #[error("PostgreSQL {0} is too old: {MAJOR_MIN} is the oldest that will do")]
@@ -75,11 +75,7 @@ pub(in crate::up) enum NotFound {
 
 /// Finds the newest suitable PostgreSQL on this machine, or only in `explicit` if that is given. `fetched` holds
 /// earlier downloads, and `major` is the version of the existing data.
-pub(in crate::up) fn find(
-    explicit: Option<&Path>,
-    fetched: &Path,
-    major: Option<u32>,
-) -> Result<Installation, NotFound> {
+pub fn find(explicit: Option<&Path>, fetched: &Path, major: Option<u32>) -> Result<Installation, NotFound> {
     if let Some(dir) = explicit {
         return choose(vec![probe(dir, major)?], major);
     }

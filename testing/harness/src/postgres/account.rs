@@ -1,0 +1,44 @@
+//! The user that a test's PostgreSQL runs as: this process's own, unless that is root, which PostgreSQL refuses.
+
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::LazyLock;
+
+use nix::unistd::{User, chown, geteuid};
+
+/// The user that stands in for root, or `None` if this process is not root's. `tercet up` chooses the same one.
+static STAND_IN: LazyLock<Option<User>> = LazyLock::new(|| {
+    geteuid().is_root().then(|| {
+        let user = ["postgres", "nobody"].into_iter().find_map(|name| User::from_name(name).ok().flatten());
+        user.expect("root runs PostgreSQL as `postgres` or `nobody`; there is neither")
+    })
+});
+
+/// Creates a temporary directory that belongs to PostgreSQL's user.
+pub(super) fn private_dir() -> tempfile::TempDir {
+    // A socket's path must be short, and the server's user must be able to reach it.
+    let is_open = |dir: &Path| dir.metadata().is_ok_and(|metadata| metadata.mode() & 0o001 != 0);
+    let is_usable = |dir: &PathBuf| dir.as_os_str().len() <= 40 && dir.ancestors().all(is_open);
+    let within = Some(std::env::temp_dir()).filter(is_usable).unwrap_or_else(|| "/tmp".into());
+    let dir = tempfile::Builder::new().prefix("tercet-pg").tempdir_in(within).expect("a temporary directory");
+    hand_over(dir.path());
+    dir
+}
+
+/// Makes PostgreSQL's user the owner of a file that this process has created.
+pub(super) fn hand_over(path: &Path) {
+    if let Some(user) = &*STAND_IN {
+        chown(path, Some(user.uid), Some(user.gid)).expect("root may give a file away");
+    }
+}
+
+/// Sets `command` up to run as PostgreSQL's user, in `dir`.
+pub(super) fn run_in<'a>(dir: &Path, command: &'a mut Command) -> &'a mut Command {
+    command.current_dir(dir).env("LC_ALL", "C");
+    if let Some(user) = &*STAND_IN {
+        command.uid(user.uid.as_raw()).gid(user.gid.as_raw());
+    }
+    command
+}
