@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn long_lines_break_between_clauses_and_else_between_words() {
+    fn wide_lines_break_between_clauses_and_else_between_words() {
         let wrap = |text| wrapped(text, WIDTH - 12).replace(&" ".repeat(WIDTH - 12), "");
         assert_eq!(wrap("one: two three; four"), "one:\ntwo three;\nfour");
         assert_eq!(wrap("one two three four\nunbreakable-word"), "one two\nthree four\nunbreakable-word");

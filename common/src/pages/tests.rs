@@ -302,7 +302,7 @@ fn removing_a_range_reads_only_its_ends_and_frees_its_pages() {
 }
 
 #[test]
-fn long_work_and_missing_pages_interrupt_a_run() {
+fn much_work_and_missing_pages_interrupt_a_run() {
     assert_eq!(inline(|| numbers(100_000)), Err(Interrupt::WouldBlock));
     let store = Store::new(0);
     let cold = store.write(&numbers(100));

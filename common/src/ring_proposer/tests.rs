@@ -706,10 +706,20 @@ fn events() -> impl Strategy<Value = Vec<Event>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 250, max_shrink_iters: 2_000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 30, max_shrink_iters: 2_000, ..ProptestConfig::default() })]
 
     #[test]
     fn no_number_is_decided_twice_and_nothing_decided_is_lost(events in events()) {
+        run(events);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 250, max_shrink_iters: 2_000, ..ProptestConfig::default() })]
+
+    #[test]
+    #[ignore = "slow: runs many schedules"]
+    fn no_number_is_decided_twice_in_further_schedules(events in events()) {
         run(events);
     }
 }

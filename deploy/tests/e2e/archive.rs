@@ -24,6 +24,7 @@ pub(crate) async fn put_typed(cluster: &Cluster, content_type: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_flush_is_undone_although_the_frontend_has_crashed() {
     let dir = directory();
     let url = dir.path().to_str().unwrap();

@@ -32,8 +32,8 @@ async fn run(cluster: &Cluster, args: &[&str]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes a minute: a long test with a command of its own, see docs/testing.md"]
-async fn a_large_filter_survives_a_restart_a_crash_and_a_restore() {
+#[ignore = "long: takes a minute"]
+async fn long_a_large_filter_survives_a_restart_a_crash_and_a_restore() {
     let (dir, files) = (directory(), directory());
     let cluster = Cluster::start_in(dir.path(), &[]).await;
     let reserved = cluster.client().await.command("BF.RESERVE seen 0.01 70000000").await;

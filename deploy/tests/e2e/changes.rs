@@ -52,6 +52,7 @@ impl Mirror {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: kills parts, and waits for their return"]
 async fn a_feed_outlives_a_worker_the_frontend_and_a_flush() {
     let cluster = alone().await;
     let run = async |commands: &[&str]| {

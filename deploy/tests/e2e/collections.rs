@@ -52,8 +52,8 @@ impl Expected {
 
 /// Covers a restart, a worker's death and return, and reads from new replicas.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes a minute: a long test with a command of its own, see docs/testing.md"]
-async fn large_collections_keep_every_change() {
+#[ignore = "long: takes a minute"]
+async fn long_large_collections_keep_every_change() {
     let dir = directory();
     let cluster = Cluster::start_in(dir.path(), &[]).await;
     let items: Vec<usize> = (0..ELEMENTS).collect();

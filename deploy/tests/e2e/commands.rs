@@ -187,11 +187,13 @@ async fn run_script(name: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: sends hundreds of commands one by one"]
 async fn string_commands_answer_as_redis_does() {
     run_script("strings").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: sends hundreds of commands one by one"]
 async fn key_commands_answer_as_redis_does() {
     run_script("keys").await;
 }
@@ -240,7 +242,8 @@ async fn the_command_table_is_the_promised_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_long_pipeline_keeps_its_order() {
+#[ignore = "slow: sends thousands of commands"]
+async fn a_deep_pipeline_keeps_its_order() {
     const COMMANDS: usize = 5_000;
     let cluster = shared().await;
     let mut client = cluster.client().await;

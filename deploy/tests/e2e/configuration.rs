@@ -10,7 +10,7 @@ use tercet_harness::tools::skip_without;
 use crate::support::cluster::directory;
 use crate::support::http::{self, Rest};
 use crate::support::resp::{Client, Reply, encode};
-use crate::support::{Cluster, eventually, turn};
+use crate::support::{Cluster, eventually};
 
 const MIB: u64 = 1 << 20;
 
@@ -93,8 +93,8 @@ async fn log_in(resp: SocketAddr, rest: &Rest) -> Client {
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_limit_saves_and_a_password_are_set_while_it_runs() {
-    let _turn = turn().await;
     let saves = directory();
     let env = [("TERCET_SNAPSHOT_DIR", saves.path().to_str().unwrap())];
     let cluster = Cluster::start_with_env(&["--workers=3", "--frontends=2"], &env).await;

@@ -19,6 +19,7 @@ async fn wait_for_damaged(cluster: &Cluster, count: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_damaged_key_is_named_and_harms_no_other() {
     let (cluster, dir) = (Cluster::start_single_threaded(&["--workers=3"]).await, directory());
     let mut client = cluster.client().await;

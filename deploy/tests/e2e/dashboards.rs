@@ -38,6 +38,7 @@ const COMMANDS: &[&str] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: kills parts, and waits for their return"]
 async fn every_panel_variable_and_rule_has_an_answer() {
     if skip_without("prometheus") {
         return;

@@ -8,6 +8,7 @@ use crate::support::{Cluster, DEADLINE, alone, eventually};
 
 /// Celery's results, Django's cache and most test suites put the database number in the URL.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: sends hundreds of commands one by one"]
 async fn a_database_number_in_the_url_selects_separate_keys() {
     let cluster = alone().await;
     let connect =
@@ -73,6 +74,7 @@ async fn listings_and_flushes_see_writes_that_only_the_log_holds() {
 
 /// The test runs long enough for checkpoints to begin and end between its counts.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: runs through several checkpoints"]
 async fn a_count_is_exact_after_each_logged_creation_and_deletion() {
     let cluster = alone().await;
     let mut client = cluster.client().await;
@@ -86,6 +88,7 @@ async fn a_count_is_exact_after_each_logged_creation_and_deletion() {
 
 /// The keys share a hash tag, and are more than a page, a turn or an ordinary request for a count takes.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn listings_are_exact_amid_many_logged_keys_and_amid_recovered_ones() {
     const KEYS: usize = 17_000;
     let cluster = Cluster::start(&["--workers=3"]).await;
@@ -113,6 +116,7 @@ async fn listings_are_exact_amid_many_logged_keys_and_amid_recovered_ones() {
 
 /// w1 has missed the value, an uncertain deletion has reached only w2, and w3 misses the flush.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_flush_deletes_a_value_that_only_an_absent_worker_shows() {
     let cluster = Cluster::start_single_threaded(&["--workers=3"]).await;
     assert_eq!(cluster.client().await.command("SET k v").await, Reply::ok());

@@ -4,14 +4,13 @@ use tercet_differential::{Options, run};
 use tercet_harness::tools::skip_without;
 
 use crate::support::cluster::Cluster;
-use crate::support::turn;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_cluster_answers_as_redis_does() {
     if skip_without("redis-server") {
         return;
     }
-    let _turn = turn().await;
     let cluster = Cluster::start(&[]).await;
     let options = Options { commands: 3_000, seed: 2, tercet: Some(cluster.resp()) };
     let report = tokio::task::block_in_place(|| run(&options)).expect("both can be asked");

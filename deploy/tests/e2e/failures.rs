@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use crate::support::http::{acknowledgement, value_and_source};
 use crate::support::load::Load;
 use crate::support::resp::{Reply, encode};
-use crate::support::{Cluster, alone, eventually, turn};
+use crate::support::{Cluster, alone, eventually};
 
 /// How many commands must be answered between two events, so that each event happens under load.
 const STRETCH: u64 = 400;
@@ -58,6 +58,7 @@ async fn a_key_stays_readable_and_writable_when_its_primary_dies() {
 
 /// A stopping frontend must keep its links to the workers until the commands in flight are answered.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: kills parts, and waits for their return"]
 async fn commands_in_flight_are_answered_when_the_frontend_stops() {
     let cluster = alone().await;
     let (mut client, mut watcher) = (cluster.client().await, cluster.client().await);
@@ -88,6 +89,7 @@ async fn commands_in_flight_are_answered_when_the_frontend_stops() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: kills parts, and waits for their return"]
 async fn no_command_fails_while_workers_die_hang_and_stop() {
     let cluster = alone().await;
     let mut load = Load::start(cluster.resp(), "workers", CLIENTS);
@@ -114,6 +116,7 @@ async fn no_command_fails_while_workers_die_hang_and_stop() {
 
 /// Listings and flushes involve every worker, including one that is connected but hung.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: kills parts, and waits for their return"]
 async fn listing_and_flushing_do_not_wait_for_a_hung_worker() {
     const KEYS: usize = 100;
     let cluster = alone().await;
@@ -140,6 +143,7 @@ async fn listing_and_flushing_do_not_wait_for_a_hung_worker() {
 
 /// A worker survives its PostgreSQL's death, and recovers when the database is back.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: kills parts, and waits for their return"]
 async fn no_command_fails_while_a_database_dies_and_its_worker_heals_by_itself() {
     let cluster = alone().await;
     let worker = cluster.part_pid("w2").await;
@@ -161,9 +165,9 @@ async fn no_command_fails_while_a_database_dies_and_its_worker_heals_by_itself()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn no_command_fails_and_no_worker_is_replaced_while_all_commits_hang() {
     // The shared cluster waits a minute before it replaces a worker.
-    let _turn = turn().await;
     let cluster = Cluster::start(&[]).await;
     let mut load = Load::start(cluster.resp(), "paused", CLIENTS);
     load.proceed(STRETCH).await;
@@ -184,6 +188,7 @@ async fn no_command_fails_and_no_worker_is_replaced_while_all_commits_hang() {
 
 /// Reads must not return stale copies from a worker that missed the deletion.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: kills parts, and waits for their return"]
 async fn flushed_and_deleted_keys_do_not_come_back_with_a_worker() {
     const KEYS: usize = 200;
     let cluster = alone().await;
@@ -218,10 +223,20 @@ async fn flushed_and_deleted_keys_do_not_come_back_with_a_worker() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_whole_cluster_that_stopped_finds_its_data_again() {
+    restart_after_load(1, 60).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: sends thousands of commands"]
+async fn a_whole_cluster_that_stopped_finds_the_data_of_many_clients_again() {
+    restart_after_load(CLIENTS, 4 * STRETCH).await;
+}
+
+async fn restart_after_load(clients: usize, commands: u64) {
     let dir = crate::support::cluster::directory();
     let cluster = Cluster::start_in(dir.path(), &["--workers=3"]).await;
-    let mut load = Load::start(cluster.resp(), "restart", CLIENTS);
-    load.proceed(4 * STRETCH).await;
+    let mut load = Load::start(cluster.resp(), "restart", clients);
+    load.proceed(commands).await;
     let memories = load.finish().await;
     let mut redis = cluster.redis().await;
     let () = redis.set_ex("expires", "later", 10_000).await.unwrap();

@@ -356,6 +356,7 @@ fn variable(name: &str, default: usize) -> usize {
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn redis_and_a_second_site_stay_equal_to_their_source() {
     if skip_without("redis-server") {
         return;

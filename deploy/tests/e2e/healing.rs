@@ -10,7 +10,7 @@ use tercet_coordinator::status::Role;
 use crate::support::cluster::directory;
 use crate::support::http::{acknowledgement, value_and_source};
 use crate::support::load::Load;
-use crate::support::{Cluster, eventually, tercet, turn};
+use crate::support::{Cluster, eventually, tercet};
 
 /// How many commands must be answered between two events, so that each event happens under load.
 const STRETCH: u64 = 200;
@@ -43,8 +43,8 @@ async fn is_caught_up(cluster: &Cluster, worker: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_worker_is_ready_for_the_next_restart_only_once_it_has_caught_up() {
-    let _turn = turn().await;
     let cluster = Cluster::start(&["--workers=3"]).await;
     let caught_up = async |worker: &str| {
         eventually(worker, async || is_caught_up(&cluster, worker).await.then_some(())).await;
@@ -61,8 +61,8 @@ async fn a_worker_is_ready_for_the_next_restart_only_once_it_has_caught_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn deletions_have_tombstones_collected_without_waiting_for_a_comparison() {
-    let _turn = turn().await;
     let cluster = Cluster::start(&["--workers=3"]).await;
     let mut redis = cluster.redis().await;
     // The keys share one partition, so routine comparisons alone would cause one collection an hour.
@@ -82,8 +82,8 @@ async fn deletions_have_tombstones_collected_without_waiting_for_a_comparison() 
 
 /// The original project's proactive re-replication scenario, and what follows it.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_dead_worker_is_replaced_and_a_second_failure_costs_nothing() {
-    let _turn = turn().await;
     let cluster = Cluster::start(&[]).await;
     let rest = cluster.rest();
     let stored = rest.store_on_three("/api/kv/story", "Persistent Data").await;
@@ -131,9 +131,8 @@ async fn a_dead_worker_is_replaced_and_a_second_failure_costs_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes minutes: a long test with a command of its own, see docs/testing.md"]
-async fn workers_come_and_go_on_order_and_clients_notice_nothing() {
-    let _turn = turn().await;
+#[ignore = "long: takes minutes"]
+async fn long_workers_come_and_go_on_order_and_clients_notice_nothing() {
     const KEYS: usize = 300;
     let cluster = Cluster::start(&["--workers", "3"]).await;
     let mut redis = cluster.redis().await;
@@ -191,9 +190,8 @@ async fn workers_come_and_go_on_order_and_clients_notice_nothing() {
 
 /// Half of the workers are drained, and a further one is lost for good.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes minutes: a long test with a command of its own, see docs/testing.md"]
-async fn removed_workers_leave_nothing_behind_and_are_not_needed_for_a_restart() {
-    let _turn = turn().await;
+#[ignore = "long: takes minutes"]
+async fn long_removed_workers_leave_nothing_behind_and_are_not_needed_for_a_restart() {
     let dir = directory();
     let cluster = Cluster::start_in(dir.path(), &["--workers=7"]).await;
     cluster.redis().await.set::<_, _, ()>("kept", "1").await.unwrap();
@@ -224,9 +222,8 @@ async fn removed_workers_leave_nothing_behind_and_are_not_needed_for_a_restart()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes half a minute: a long test with a command of its own, see docs/testing.md"]
-async fn a_frontend_that_restarts_reads_the_ring_back_from_the_workers() {
-    let _turn = turn().await;
+#[ignore = "long: takes half a minute"]
+async fn long_a_frontend_that_restarts_reads_the_ring_back_from_the_workers() {
     let cluster = Cluster::start(&[]).await;
     let mut redis = cluster.redis().await;
     redis.set::<_, _, ()>("kept", "1").await.unwrap();
@@ -248,8 +245,8 @@ async fn a_frontend_that_restarts_reads_the_ring_back_from_the_workers() {
 /// A worker that returns with an empty database is a new member, and votes only after it has
 /// copied.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_lost_disk_is_noticed_and_filled_again() {
-    let _turn = turn().await;
     const KEYS: usize = 200;
     for with_frontend in [false, true] {
         let cluster = Cluster::start(&["--workers", "3"]).await;

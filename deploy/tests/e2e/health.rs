@@ -2,7 +2,7 @@
 
 use tercet_common::symptom::Name;
 
-use crate::support::cluster::{FREE_PORTS, directory};
+use crate::support::cluster::{FREE_PORTS, command, directory, wrapped};
 use crate::support::resp::Reply;
 use crate::support::{Cluster, eventually};
 
@@ -26,19 +26,15 @@ async fn is_shown_everywhere(cluster: &Cluster, name: Name) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn causes_of_client_failures_are_reported_and_counted() {
     let dir = directory();
-    let mut command = std::process::Command::new("sh");
-    command.args([
-        "-c",
-        r#"ulimit -n 256 && exec "$@""#,
-        "sh",
-        env!("CARGO_BIN_EXE_tercet"),
-        "up",
-        "--workers=3",
-    ]);
-    command.args(FREE_PORTS).arg("--data-dir").arg(dir.path()).env("TERCET_REQUEST_TIMEOUT", "5s");
-    let cluster = &Cluster::of_command(command).await.unwrap();
+    let mut up =
+        wrapped(&["sh", "-c", r#"ulimit -n 256 && exec "$0" "$@""#], &command(&["up", "--workers=3"]));
+    up.args(FREE_PORTS).arg("--data-dir").arg(dir.path());
+    // More threads and writers would take more of the few descriptors.
+    up.env_remove("TERCET_THREADS").env_remove("TERCET_WRITERS");
+    let cluster = &Cluster::of_command(up).await.unwrap();
     let mut client = cluster.client().await;
     let mut fails = async |line| matches!(client.command(line).await, Reply::Error(_));
 

@@ -121,6 +121,7 @@ async fn expensive_arguments_do_not_stop_the_others() {
 /// Bytes drawn at random, with enough structure to get past the first byte. The seed is fixed, so a
 /// failure repeats.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: opens hundreds of connections"]
 async fn random_bytes_end_in_answers_or_a_closed_connection() {
     const PIECES: &[&[u8]] = &[
         b"*1\r\n",
@@ -186,6 +187,7 @@ async fn expect_bounded_memory<T>(cluster: &Cluster, what: &str, attack: impl Fu
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: opens a thousand connections"]
 async fn a_thousand_abandoned_connections_cost_little_and_are_forgotten() {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
     setrlimit(Resource::RLIMIT_NOFILE, soft.max(4_096.min(hard)), hard).unwrap();
@@ -217,6 +219,7 @@ async fn a_thousand_abandoned_connections_cost_little_and_are_forgotten() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: moves many megabytes"]
 async fn a_client_that_never_reads_is_held_back() {
     let cluster = alone().await;
     let mut client = cluster.client().await;
@@ -244,6 +247,7 @@ async fn a_client_that_never_reads_is_held_back() {
 
 /// Many large writes at once: some may be refused as too much, none may be half done, and each succeeds in the end.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: moves many megabytes"]
 async fn large_writes_at_once_are_done_or_refused() {
     const LEN: usize = 4 * 1024 * 1024;
     let cluster = shared().await;

@@ -31,6 +31,7 @@ async fn document(cluster: &Cluster, key: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_large_document_survives_a_restart_and_a_crash() {
     let dir = directory();
     let cluster = Cluster::start_in(dir.path(), &[]).await;

@@ -27,6 +27,7 @@ async fn check(cluster: &Cluster, when: &str) {
 
 /// Reads large values from a cold start, after a ring change that copied them, and with a worker dead.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn large_values_can_always_be_read() {
     let dir = directory();
     let cluster = Cluster::start_in(dir.path(), &[]).await;
@@ -51,6 +52,7 @@ async fn large_values_can_always_be_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: moves many megabytes"]
 async fn large_values_change_like_small_ones() {
     let cluster = crate::support::shared().await;
     let mut redis = cluster.redis().await;

@@ -6,8 +6,8 @@
 use std::net::SocketAddr;
 
 use crate::roles::{Server, active_and_standby};
+use crate::support::Cluster;
 use crate::support::resp::{Client, Reply, flatten};
-use crate::support::{Cluster, turn};
 
 /// Each dialogue has lines of the form `command => reply`. In a reply, `…` stands for any text, `MASTER` for the
 /// port of the active frontend, and `OTHERS` for the list of the other sentinels.
@@ -173,8 +173,8 @@ async fn connect_all(servers: &[Server]) {
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn libraries_connect_follow_a_crash_and_see_shards_come_and_go() {
-    let _turn = turn().await;
     let settings =
         [("TERCET_SENTINEL_OPEN", "yes"), ("TERCET_CLUSTER_ENABLED", "no"), ("TERCET_PASSWORD", "admin")];
     let options = ["--workers=3", "--frontends=2", "--sentinel=127.0.0.1:0"];

@@ -20,6 +20,7 @@ fn text(bytes: &[u8]) -> String {
 
 /// However the cluster is stopped, no process remains and the next start finds the data.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn no_way_of_stopping_leaves_a_process_or_loses_data() {
     let dir = directory();
     for (round, signal) in [Signal::SIGINT, Signal::SIGKILL, Signal::SIGTERM].into_iter().enumerate() {
@@ -42,6 +43,7 @@ async fn no_way_of_stopping_leaves_a_process_or_loses_data() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_drained_workers_data_may_be_missing_at_the_next_start() {
     let dir = directory();
     let data_dir = dir.path().to_str().unwrap();
@@ -64,6 +66,7 @@ async fn a_drained_workers_data_may_be_missing_at_the_next_start() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn an_ephemeral_cluster_removes_its_data() {
     let args = ["--ephemeral", "--workers=3", "--resp=127.0.0.1:0", "--rest=127.0.0.1:0"];
     let cluster = Cluster::try_start(&args, &[]).await.expect("it starts");
@@ -143,7 +146,10 @@ async fn commands_report_that_no_cluster_runs() {
         assert_eq!(output.status.code(), Some(2), "{args:?}");
         assert!(text(&output.stderr).contains("no cluster runs"), "{}", text(&output.stderr));
     }
-    let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    // This socket refuses connections, and keeps another test's server from taking its port.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let nobody = socket.local_addr().unwrap();
     let status = tercet(&["status", "--rest", &nobody.to_string()]).await;
     assert_eq!(status.status.code(), Some(2));
     assert_eq!(tercet(&["healthcheck", &format!("http://{nobody}/readyz")]).await.status.code(), Some(1));
@@ -201,6 +207,7 @@ async fn only_a_wrong_setting_ends_a_part_with_the_code_that_prevents_a_restart(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_password_is_asked_of_everyone() {
     let dir = directory();
     let dir = format!("--data-dir={}", dir.path().display());
@@ -248,6 +255,7 @@ async fn a_password_is_asked_of_everyone() {
 
 /// Starts a cluster that other machines could reach, without a password.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn protected_mode_keeps_strangers_out() {
     let Some(own_address) = own_address() else {
         tercet_harness::tools::report_skip("this machine has no address but loopback");

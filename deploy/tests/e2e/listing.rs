@@ -41,6 +41,7 @@ async fn scan_all(client: &mut MultiplexedConnection, options: &str) -> (HashSet
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: kills parts, and waits for their return"]
 async fn listings_show_live_keys_and_miss_none_when_a_worker_dies() {
     let cluster = alone().await;
     let mut client = cluster.redis().await;

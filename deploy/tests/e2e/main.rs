@@ -1,10 +1,11 @@
 //! Tercet from outside: the real binary with real PostgreSQL, spoken to by stock clients, raw bytes
 //! and HTTP.
 //!
-//! One test binary, so that one cluster serves most of it: see [`support::shared`]. Tests that must
-//! end, start or configure a cluster of their own make one. No test sleeps for an event: it waits
-//! for what a client can see, with a deadline that is only there to end a run that would otherwise
-//! hang.
+//! One test binary, so that two clusters serve most of it: see [`support::shared`]. Tests that must end, start or
+//! configure a cluster of their own make one. Those and other slow tests are ignored by default: see docs/testing.md.
+//!
+//! No test sleeps for an event: it waits for what a client can see, with a deadline that is only there to end a run
+//! that would otherwise hang.
 
 mod architecture;
 mod archive;
@@ -35,6 +36,7 @@ mod metrics;
 mod newcomer;
 mod operating;
 mod pages;
+mod readme;
 mod recovery;
 mod rest;
 mod roles;

@@ -3,7 +3,8 @@
 
 use tokio::task::JoinSet;
 
-use crate::support::{Cluster, alone, eventually, shared, turn};
+use crate::support::resp::Client;
+use crate::support::{Cluster, alone, eventually, shared};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn scripts_on_one_key_publish_in_the_order_of_their_commits() {
@@ -30,12 +31,24 @@ async fn scripts_on_one_key_publish_in_the_order_of_their_commits() {
     }
 }
 
+/// Returns the next reply of a client that tracks keys. It leaves out the pushes that empty the client's whole cache,
+/// since a frontend that has just started sends them at any time.
+async fn next_about_keys(listener: &mut Client) -> String {
+    loop {
+        let reply = listener.reply().await.to_string();
+        if reply != r#"push["invalidate", nil]"# {
+            return reply;
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_expiry_is_announced_once_whoever_finds_it() {
     let cluster = alone().await;
     let (mut listener, mut client) = (cluster.client().await, cluster.client().await);
     for command in ["HELLO 3", "CLIENT TRACKING ON BCAST PREFIX brief", "SUBSCRIBE __keyspace@0__:brief"] {
-        listener.command(command).await;
+        listener.send(format!("{command}\r\n").as_bytes()).await;
+        next_about_keys(&mut listener).await;
     }
     client.command("CONFIG SET notify-keyspace-events Kx$").await;
     // PING does not touch the key, so in that case the sweeper finds it.
@@ -44,20 +57,20 @@ async fn an_expiry_is_announced_once_whoever_finds_it() {
             client.command(command).await;
         }
         for event in ["set", "expired"].into_iter().chain(finder.contains("SET").then_some("set")) {
-            assert_eq!(listener.reply().await.to_string(), r#"push["invalidate", ["brief"]]"#, "{finder}");
+            assert_eq!(next_about_keys(&mut listener).await, r#"push["invalidate", ["brief"]]"#, "{finder}");
             let message = format!(r#"push["message", "__keyspace@0__:brief", "{event}"]"#);
-            assert_eq!(listener.reply().await.to_string(), message, "{finder}");
+            assert_eq!(next_about_keys(&mut listener).await, message, "{finder}");
         }
-        assert_eq!(listener.command("PING").await.to_string(), "PONG", "{finder}");
+        listener.send(b"PING\r\n").await;
+        assert_eq!(next_about_keys(&mut listener).await, "PONG", "{finder}");
     }
     client.call(&["CONFIG", "SET", "notify-keyspace-events", ""]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: waits until expired keys need no tombstones"]
-async fn keys_that_expired_long_ago_are_announced_once_and_leave_no_rows() {
+#[ignore = "long: waits until expired keys need no tombstones"]
+async fn long_keys_that_expired_long_ago_are_announced_once_and_leave_no_rows() {
     const KEYS: u64 = 100;
-    let _turn = turn().await;
     let cluster = Cluster::start_with_env(&["--workers=3"], &[("TERCET_SWEEP_INTERVAL", "20s")]).await;
     let (mut listener, mut client) = (cluster.client().await, cluster.client().await);
     listener.command("SUBSCRIBE __keyevent@0__:expired").await;

@@ -26,6 +26,7 @@ fn families(page: &str) -> BTreeSet<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: kills parts, and waits for their return"]
 async fn a_live_cluster_exports_exactly_the_defined_metrics() {
     let cluster = alone().await;
     let mut load = Load::start(cluster.resp(), "metrics", 8);

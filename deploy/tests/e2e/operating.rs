@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::support::cluster::directory;
 use crate::support::resp::Reply;
-use crate::support::{Cluster, alone, shared, tercet, turn};
+use crate::support::{Cluster, alone, shared, tercet};
 
 /// Runs a command against the cluster with `--json`; it must succeed.
 pub(crate) async fn json(cluster: &Cluster, args: &[&str]) -> Value {
@@ -117,8 +117,9 @@ async fn a_value_that_was_saved_from_rest_is_imported() {
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn up_reads_its_file_and_a_misspelt_variable_is_named() {
-    let (_turn, dir) = (turn().await, directory());
+    let dir = directory();
     let file = dir.path().join("tercet.toml");
     std::fs::write(&file, "workers = 3\ndatabases = 2\nmemory-bytes = '1536MiB'").unwrap();
     let config = format!("--config={}", file.display());

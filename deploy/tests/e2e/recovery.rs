@@ -147,6 +147,7 @@ impl Machines {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn the_walk_throughs_bring_the_keys_back() {
     let archive = directory();
     let url = archive.path().to_str().unwrap();
@@ -210,6 +211,7 @@ async fn the_walk_throughs_bring_the_keys_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn no_cluster_is_founded_over_rows_without_records_and_recover_saves_them() {
     const FORGET: &str = "TRUNCATE tercet.identity, tercet.partition, tercet.witness, tercet.peer_position";
     let machines = Machines::new(Cluster::start(&["--workers", "3"]).await).unwrap();
@@ -231,6 +233,7 @@ async fn no_cluster_is_founded_over_rows_without_records_and_recover_saves_them(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_data_directory_keeps_its_shards_and_logged_writes() {
     let dir = directory();
     let recover = ["recover", "--data-dir", dir.path().to_str().unwrap()];

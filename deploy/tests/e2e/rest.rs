@@ -102,6 +102,7 @@ async fn versions_and_conditions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: lists over a thousand keys on every worker"]
 async fn a_worker_lists_its_keys() {
     const KEYS: usize = 1_200;
     let cluster = alone().await;
@@ -170,6 +171,7 @@ async fn health_metrics_and_help() {
 
 /// With one worker dead, writes are still acknowledged, but without an asynchronous third replica.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: kills parts, and waits for their return"]
 async fn a_write_without_its_third_replica_says_so() {
     let cluster = alone().await;
     let rest = cluster.rest();
@@ -192,6 +194,7 @@ async fn a_write_without_its_third_replica_says_so() {
 /// Two of four workers dead: a key that lost its quorum is refused with 503 and is never "not
 /// found"; all others are served.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: kills parts, and waits for their return"]
 async fn a_failed_read_is_never_not_found() {
     const KEYS: u64 = 40;
     let cluster = alone().await;

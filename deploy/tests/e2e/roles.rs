@@ -9,7 +9,7 @@ use tercet_harness::tools::skip_without;
 use tokio::net::TcpSocket;
 
 use crate::support::resp::{Client, Reply, flatten};
-use crate::support::{Cluster, eventually, turn};
+use crate::support::{Cluster, eventually};
 
 /// The fields of HELLO, INFO and SENTINEL whose values must be those of Redis. Other values are times, offsets and
 /// IDs, so only their names are compared.
@@ -133,11 +133,11 @@ async fn account_of_redis() -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn frontends_report_their_roles_as_redis_and_its_sentinels_do() {
     if skip_without(PROGRAM) {
         return;
     }
-    let _turn = turn().await;
     let expected = account_of_redis().await;
     let settings = [
         ("TERCET_SENTINEL", "127.0.0.1:0"),

@@ -20,6 +20,7 @@ async fn a_script_lists_keys_without_waiting_for_its_own_locks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: kills parts, and waits for their return"]
 async fn scripts_functions_and_users_survive_the_frontend() {
     let cluster = alone().await;
     let mut client = cluster.client().await;

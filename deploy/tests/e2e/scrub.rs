@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use redis::AsyncCommands;
 use serde_json::Value;
 
-use crate::support::{Cluster, eventually, tercet, turn};
+use crate::support::{Cluster, eventually, tercet};
 
 /// SQL statements that damage the rows of two workers. Each changes at least one row. Nobody reads the key `unread`
 /// before the scrub.
@@ -38,9 +38,8 @@ async fn scrub(cluster: &Cluster, frontend: &str, wait: &str) -> (Option<i32>, V
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: scrubs all partitions twice"]
-async fn damage_on_two_workers_is_hidden_repaired_and_named() {
-    let _turn = turn().await;
+#[ignore = "long: scrubs all partitions twice"]
+async fn long_damage_on_two_workers_is_hidden_repaired_and_named() {
     let cluster = Cluster::start_single_threaded(&["--workers=3", "--frontends=2"]).await;
     cluster.wait_until_whole().await;
     let large = "x".repeat(2_000_000);

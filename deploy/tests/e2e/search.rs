@@ -4,7 +4,7 @@ use serde_json::json;
 
 use crate::support::cluster::directory;
 use crate::support::resp::{Client, Reply};
-use crate::support::{Cluster, eventually, turn};
+use crate::support::{Cluster, eventually};
 
 /// The command that creates the index. The slot of its prefix `{a}` is in the second of two shards, and the definitions
 /// are in the first.
@@ -29,8 +29,8 @@ async fn assert_found(client: &mut Client, total: i64, highest: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn searches_stay_complete_through_a_failover_a_resharding_and_a_restore() {
-    let _turn = turn().await;
     let cluster = Cluster::start(&["--workers", "3", "--frontends", "2"]).await;
     cluster.wait_for_status("there is a standby", |status| status.frontends.len() == 2).await;
     let frontends = cluster.status().await.expect("a status").frontends;

@@ -8,7 +8,7 @@ use tercet_harness::resp::Moved;
 
 use crate::support::cluster::directory;
 use crate::support::resp::{Client, Reply};
-use crate::support::{Cluster, eventually, turn};
+use crate::support::{Cluster, eventually};
 
 /// Three keys, one in each of three shards.
 const KEYS: [&str; 3] = ["b", "c", "a"];
@@ -53,8 +53,8 @@ async fn wait_for_slots_of_first(cluster: &Cluster, slots: usize) {
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn counters_survive_resharding_and_a_failover_in_a_swapped_database() {
-    let _turn = turn().await;
     let cluster = Cluster::start(&["--workers=3", "--frontends=2"]).await;
     let (first, mut count) = (cluster.resp(), 0);
     let mut client = cluster.client().await;
@@ -112,10 +112,9 @@ async fn wait_for_size(frontends: &[SocketAddr], range: RangeInclusive<i64>) {
 }
 
 #[tokio::test]
-#[ignore = "takes a minute: a long test with a command of its own, see docs/testing.md"]
-async fn maxmemory_holds_while_one_shard_after_another_is_filled() {
+#[ignore = "long: takes a minute"]
+async fn long_maxmemory_holds_while_one_shard_after_another_is_filled() {
     const LIMIT: i64 = 80 * KEY_BYTES;
-    let _turn = turn().await;
     let env = [("TERCET_MAXMEMORY", "1MiB"), ("TERCET_MAXMEMORY_POLICY", "allkeys-lru")];
     let cluster = Cluster::start_with_env(&["--workers=3", "--frontends=2", "--shards=2"], &env).await;
     let (frontends, value) = (wait_for_shares(&cluster, &[1, 1]).await, "v".repeat(KEY_BYTES as usize - 166));
@@ -149,9 +148,8 @@ async fn maxmemory_holds_while_one_shard_after_another_is_filled() {
 }
 
 #[tokio::test]
-#[ignore = "slow: waits for a ring change and a restart"]
-async fn ring_changes_flushes_and_maxmemory_span_the_shards_of_the_setting() {
-    let _turn = turn().await;
+#[ignore = "long: waits for a ring change and a restart"]
+async fn long_ring_changes_flushes_and_maxmemory_span_the_shards_of_the_setting() {
     let dir = directory();
     let cluster = Cluster::launch(dir.path(), &["--frontends=3"], &[("TERCET_SHARDS", "3")]).await;
     let frontends = wait_for_shares(&cluster, &[1, 1, 1]).await;

@@ -10,8 +10,8 @@ use crate::support::eventually;
 const KEYS: usize = 40;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes a minute: a long test with a command of its own, see docs/testing.md"]
-async fn data_goes_in_and_out_with_any_number_of_shards() {
+#[ignore = "long: takes a minute"]
+async fn long_data_goes_in_and_out_with_any_number_of_shards() {
     let dir = directory();
     let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
     let (archive, backup, file) = (path("archive"), path("backup"), path("keys.jsonl"));

@@ -7,7 +7,7 @@ use redis::cluster::{ClusterClient, ClusterConnection};
 use tercet_common::key::hash_slot;
 
 use crate::support::resp::{Client, Reply};
-use crate::support::{Cluster, DEADLINE, turn};
+use crate::support::{Cluster, DEADLINE};
 
 /// A client of the frontend that serves this key.
 async fn client_of(cluster: &Cluster, key: &str) -> Client {
@@ -26,8 +26,8 @@ async fn check(client: &mut Client, lines: &str) {
 
 /// The test uses the key `b`, which is in the first quarter of the slots, and `a`, which is in the last.
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn clients_see_a_redis_cluster() {
-    let _turn = turn().await;
     let cluster = Cluster::start(&["--workers=3", "--frontends=2", "--shards=2"]).await;
     let (mut low, mut high) = (client_of(&cluster, "b").await, client_of(&cluster, "a").await);
     check(

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::support::http::{self, Answer, Rest};
 use crate::support::resp::Client;
-use crate::support::{Cluster, eventually, in_time, turn};
+use crate::support::{Cluster, eventually, in_time};
 
 const KEYS: usize = 12;
 
@@ -109,8 +109,8 @@ async fn read_until(feed: &mut reqwest::Response, count: usize) {
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn every_frontend_serves_all_keys_while_the_shards_change() {
-    let _turn = turn().await;
     let cluster = Cluster::start(&["--workers=3", "--frontends=3"]).await;
     cluster
         .wait_for_status("all are ready", |status| status.frontends.iter().filter(|it| it.ready).count() == 3)

@@ -67,6 +67,7 @@ async fn succeed(cluster: &Cluster, args: &[&str]) {
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn one_copy_lasts_through_a_crash_and_a_switch_and_no_import_runs_backwards() {
     let _turn = turn().await;
     let (first, second) = (Cluster::start(&["--workers=3"]).await, Cluster::start(&["--workers=3"]).await);

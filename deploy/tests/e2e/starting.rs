@@ -9,8 +9,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use redis::AsyncCommands;
 
-use crate::support::cluster::{FREE_PORTS, command, directory};
-use crate::support::{Cluster, DEADLINE, POLL, eventually, processes, tercet, turn, within};
+use crate::support::cluster::{FREE_PORTS, command, directory, wrapped};
+use crate::support::{Cluster, DEADLINE, POLL, eventually, processes, tercet, within};
 
 /// A directory name with characters that are special to PostgreSQL, its configuration, connection strings and shells.
 const ODD_NAME: &str = "a, b\\c \"d\" it's";
@@ -21,17 +21,9 @@ fn text(bytes: &[u8]) -> String {
 
 /// Spawns `tercet up` without waiting for it, with SIGQUIT ignored as in a shell's background job.
 fn begin(dir: &Path, args: &[&str]) -> Child {
-    let up = command(&["up"]);
-    let mut job = Command::new("sh");
-    job.args(["-c", "trap '' QUIT; exec \"$0\" \"$@\""]).arg(up.get_program()).args(up.get_args());
-    for (name, value) in up.get_envs() {
-        match value {
-            Some(value) => job.env(name, value),
-            None => job.env_remove(name),
-        };
-    }
+    let mut job = wrapped(&["sh", "-c", "trap '' QUIT; exec \"$0\" \"$@\""], &command(&["up"]));
     job.args(FREE_PORTS).args(args).arg("--data-dir").arg(dir);
-    job.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    job.stdout(Stdio::null()).stderr(Stdio::null());
     job.spawn().expect("tercet can be run")
 }
 
@@ -74,8 +66,8 @@ impl Drop for Stranger {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster ten times"]
 async fn a_first_start_may_be_killed_at_any_step() {
-    let _turn = turn().await;
     let dir = directory();
     // Polling may miss a short-lived file, so the one that follows it counts too.
     let steps: [&[&str]; 9] = [
@@ -102,8 +94,8 @@ async fn a_first_start_may_be_killed_at_any_step() {
 /// Kills everything at once, and leaves the files as they would be after a reboot or in a new
 /// container.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn files_left_by_a_power_cut_do_not_prevent_a_start() {
-    let _turn = turn().await;
     let dir = directory();
     let mut cluster = Cluster::start_in(dir.path(), &["--workers=3"]).await;
     let () = cluster.redis().await.set("k", 1).await.unwrap();
@@ -136,9 +128,8 @@ async fn files_left_by_a_power_cut_do_not_prevent_a_start() {
 /// One of three workers loses its data, then another's is damaged. The others keep serving, and
 /// `tercet node replace` repairs it.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes half a minute: a long test with a command of its own, see docs/testing.md"]
-async fn two_of_three_start_without_the_third_whose_data_is_gone() {
-    let _turn = turn().await;
+#[ignore = "long: takes half a minute"]
+async fn long_two_of_three_start_without_the_third_whose_data_is_gone() {
     let temp = directory();
     let dir = temp.path().join(ODD_NAME);
     let data_dir = dir.to_str().unwrap();
@@ -185,9 +176,8 @@ async fn two_of_three_start_without_the_third_whose_data_is_gone() {
 
 /// Kills the cluster while it stops, while it adds a worker, and while it drains one.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes minutes: a long test with a command of its own, see docs/testing.md"]
-async fn a_running_cluster_may_be_killed_at_any_step() {
-    let _turn = turn().await;
+#[ignore = "long: takes minutes"]
+async fn long_a_running_cluster_may_be_killed_at_any_step() {
     let dir = directory();
     let data_dir = dir.path().to_str().unwrap();
     let mut keys = 0;
@@ -236,12 +226,11 @@ async fn a_running_cluster_may_be_killed_at_any_step() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_hangup_that_was_ignored_stays_ignored() {
-    let _turn = turn().await;
     let dir = directory();
-    let mut nohup = Command::new("nohup");
-    nohup.arg(env!("CARGO_BIN_EXE_tercet")).arg("up").args(FREE_PORTS).arg("--workers=3");
-    nohup.arg("--data-dir").arg(dir.path()).stdin(Stdio::null());
+    let mut nohup = wrapped(&["nohup"], &command(&["up", "--workers=3"]));
+    nohup.args(FREE_PORTS).arg("--data-dir").arg(dir.path());
     let cluster = Cluster::of_command(nohup).await.expect("it starts");
     kill(Pid::from_raw(cluster.pid()), Signal::SIGHUP).unwrap();
     let mut redis = cluster.redis().await;

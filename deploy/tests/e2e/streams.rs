@@ -2,7 +2,7 @@
 
 use tercet_harness::resp::Reply;
 
-use crate::support::Cluster;
+use crate::support::alone;
 use crate::support::resp::{Client, encode};
 
 const ENTRIES: usize = 1_500;
@@ -36,9 +36,11 @@ async fn read(client: &mut Client, options: &str) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: kills parts, and waits for their return"]
 async fn receipts_and_the_order_of_claims_survive_a_crash() {
-    let cluster = Cluster::start(&[]).await;
+    let cluster = alone().await;
     let mut client = cluster.client().await;
+    assert_eq!(client.command("FLUSHALL").await, Reply::ok());
     let start = ["XGROUP CREATE s g $ MKSTREAM", &format!("XSETID s {MS}"), "XCFGSET s IDMP-MAXSIZE 10000"];
     check(&mut client, start.into_iter().map(|line| (line.to_owned(), Reply::ok()))).await;
     let add = |seq| (format!("XADD s IDMP p{} m{seq} * f v", seq % 3), Reply::bulk(id(seq)));
@@ -65,5 +67,5 @@ async fn receipts_and_the_order_of_claims_survive_a_crash() {
     let acknowledge = format!("XACK s g {} {}", id(2), id(700));
     let trim = [(acknowledge, Reply::Integer(2)), ("XTRIM s MAXLEN 0 ACKED".to_owned(), Reply::Integer(2))];
     check(&mut client, trim.into_iter()).await;
-    cluster.stop().await;
+    assert_eq!(client.command("DEL s").await, Reply::Integer(1));
 }

@@ -8,7 +8,7 @@ use crate::failures::Hung;
 use crate::frontends::fail_back;
 use crate::healing::wait_for_three_copies;
 use crate::support::resp::{Client, Reply};
-use crate::support::{Cluster, eventually, turn};
+use crate::support::{Cluster, eventually};
 
 /// The errors which promise that a command was not applied, and may be sent again.
 const NOT_APPLIED: [&str; 4] = ["NOREPLICAS ", "CLUSTERDOWN ", "BUSY ", "LOADING "];
@@ -59,8 +59,8 @@ impl Writer {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn the_keys_of_a_dead_worker_get_new_third_copies() {
-    let _turn = turn().await;
     let cluster = Cluster::start_with_shipped_timeouts(&[]).await;
     let mut writer = Writer::new(cluster.client().await);
     let keys = Vec::from_iter((0..20).map(|n| (format!("kept:{n}"), n.to_string())));
@@ -78,8 +78,8 @@ async fn the_keys_of_a_dead_worker_get_new_third_copies() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_standby_takes_over_from_a_silent_frontend_and_from_a_dead_one() {
-    let _turn = turn().await;
     let cluster = Cluster::start_with_shipped_timeouts(&["--workers=3", "--frontends=2"]).await;
     fail_back(&cluster).await;
     let standby = eventually("the standby is listed", async || {

@@ -8,7 +8,7 @@ use tercet_tls::{Files, Identity, Tls};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::support::cluster::directory;
-use crate::support::{Cluster, eventually, in_time, tercet, turn};
+use crate::support::{Cluster, eventually, in_time, tercet};
 
 /// Runs a command line without quoting. Returns its output, or its error output if it fails.
 async fn run(line: &str) -> Result<String, String> {
@@ -31,8 +31,11 @@ async fn answers_grpc(address: &str, files: Option<Files>) -> bool {
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_cluster_with_tls_serves_only_certificate_holders_and_reloads() {
-    let _turn = turn().await;
+    if skip_without("redis-cli") {
+        return;
+    }
     let cluster = Cluster::start(&["--workers=3", "--tls-auth-clients"]).await;
     let (data, rest) = (cluster.data_dir().display(), cluster.rest_address());
     let trust = format!("--cacert {data}/tls/ca.crt");

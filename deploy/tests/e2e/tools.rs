@@ -61,6 +61,7 @@ async fn redis_cli_works() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: sends thousands of commands"]
 async fn redis_benchmark_works() {
     let cluster = alone().await;
     for args in [

@@ -11,7 +11,7 @@ use opentelemetry_proto::tonic::collector::trace::v1::{
 use opentelemetry_proto::tonic::trace::v1::Span;
 use tonic::{Request, Response, Status};
 
-use crate::support::{Cluster, eventually, turn};
+use crate::support::{Cluster, eventually};
 
 const TRACE_ID: &str = "0123456789abcdef0123456789abcdef";
 
@@ -42,8 +42,8 @@ fn count(spans: &[Span], path: &[&str]) -> usize {
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn commands_are_traced_to_the_commits_of_a_quorum() {
-    let _turn = turn().await;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = format!("http://{}", listener.local_addr().unwrap());
     let (sender, received) = mpsc::channel();
@@ -99,6 +99,7 @@ async fn commands_are_traced_to_the_commits_of_a_quorum() {
         let mut lines = log.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
         lines.any(|line| line["trace_id"] == TRACE_ID && line["message"] == "commit")
     };
-    assert!(["w1", "w2", "w3"].into_iter().filter(has_logged_commit).count() >= 2);
+    let commits = || ["w1", "w2", "w3"].into_iter().filter(has_logged_commit).count();
+    eventually("a quorum has logged the commit", async || (commits() >= 2).then_some(())).await;
     cluster.stop().await;
 }

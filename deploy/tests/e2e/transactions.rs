@@ -39,6 +39,7 @@ async fn add_to_all(cluster: &Cluster, writer: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_swap_needs_every_worker_only_until_a_successor_has_checked_them() {
     const SCRIPT: &[&[u8]] = &[b"EVAL", b"redis.call('INCR', 'n') return redis.call('SWAPDB', 0, 1)", b"0"];
     let cluster = Cluster::start(&["--workers", "3"]).await;
@@ -70,6 +71,7 @@ async fn a_swap_needs_every_worker_only_until_a_successor_has_checked_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn transactions_and_swaps_are_whole_for_readers_and_after_a_crash() {
     let cluster = Cluster::start(&[]).await;
     let [a, b, c, d]: [_; WRITERS] = std::array::from_fn(|writer| add_to_all(&cluster, writer));

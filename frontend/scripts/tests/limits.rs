@@ -37,6 +37,7 @@ fn endless_scripts_are_stopped() {
 }
 
 #[test]
+#[ignore = "slow: fills the memory of many scripts"]
 fn memory_is_limited() {
     for script in [
         "local t = {} while true do t[#t + 1] = ('x'):rep(100000) .. #t end",

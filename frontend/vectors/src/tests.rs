@@ -356,7 +356,7 @@ fn writing_the_same_vector_again_leaves_the_graph_alone() {
 }
 
 #[test]
-fn long_searches_can_be_stopped_and_the_graph_shortens_them() {
+fn searches_can_be_stopped_and_the_graph_shortens_them() {
     let model = Model::linked(Metric::L2, 5000);
     let vector = model.constant(0.1);
     let short = Query::new(&vector);

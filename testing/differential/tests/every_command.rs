@@ -235,16 +235,19 @@ fn check_mistakes(prepare: fn(&mut Both), junk: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow: sends thousands of commands to Tercet and to Redis"]
 fn mistakes_are_answered_as_by_redis_where_there_is_no_key() {
     check_mistakes(|both| drop(both.ask(&words("FLUSHALL"))), &JUNK);
 }
 
 #[test]
+#[ignore = "slow: sends thousands of commands to Tercet and to Redis"]
 fn mistakes_are_answered_as_by_redis_where_there_are_keys() {
     check_mistakes(Both::refill, &JUNK[1..3]);
 }
 
 #[test]
+#[ignore = "slow: sends thousands of commands to Tercet and to Redis"]
 fn commands_need_the_same_permissions_as_in_redis() {
     let Some(mut both) = Both::start() else { return };
     let mut wrong = Vec::new();

@@ -4,6 +4,7 @@ use tercet_differential::{Options, behaviour, run};
 use tercet_harness::tools::skip_without;
 
 #[test]
+#[ignore = "slow: sends thousands of commands to Tercet and to Redis"]
 fn replies_are_those_of_redis() {
     let options = Options { commands: 5_000, seed: 1, tercet: None };
     if skip_without("redis-server") {
@@ -16,6 +17,7 @@ fn replies_are_those_of_redis() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: sends thousands of commands to Tercet and to Redis"]
 async fn the_way_in_which_a_client_sends_and_reads_makes_no_difference() {
     if skip_without("redis-server") {
         return;

@@ -181,6 +181,7 @@ const DIRECTED: &[Mutant] = &[
 ];
 
 #[test]
+#[ignore = "slow: runs many schedules"]
 fn every_broken_rule_is_noticed() {
     let is_noticed = |mutant: Mutant, seed: u64| {
         switch(Some(mutant));
@@ -205,6 +206,7 @@ fn every_mutant_has_a_seed_or_a_directed_test() {
 }
 
 #[test]
+#[ignore = "slow: runs many schedules"]
 fn the_seeds_that_catch_mutants_pass_without_them() {
     for (mutant, seed) in KILLERS {
         assert_eq!(run_caught(*seed).violation, None, "seed {seed} of {mutant:?}");

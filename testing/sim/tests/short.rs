@@ -16,23 +16,27 @@ fn survive(from: u64, seeds: u64) -> Totals {
 }
 
 #[test]
+#[ignore = "slow: runs many schedules"]
 fn schedules_violate_no_invariant() {
     survive(0, 350);
     survive(Kind::LATE_PUTS_FROM, 150);
 }
 
 #[test]
+#[ignore = "slow: runs many schedules"]
 fn schedules_with_damaged_copies_violate_no_invariant() {
     survive(Kind::DAMAGE_FROM, 200);
 }
 
 #[test]
+#[ignore = "slow: runs many schedules"]
 fn schedules_with_read_leases_violate_no_invariant() {
     survive(Kind::LEASES_FROM, 60);
     survive(Kind::SHARDS_FROM + Kind::LEASES_FROM, 10);
 }
 
 #[test]
+#[ignore = "slow: runs many schedules"]
 fn schedules_with_shards_violate_no_invariant() {
     let mut unpassed = survive(Kind::SHARDS_FROM, 100).unpassed();
     // These milestones need a gateway, which few schedules have.

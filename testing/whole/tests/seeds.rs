@@ -1,6 +1,8 @@
 //! Runs a few seeds of the simulation of the whole program, to check that they repeat exactly and that mutants are
 //! detected. `.ci/run` runs hundreds.
 
+#![cfg(target_os = "linux")]
+
 use std::process::Command;
 
 /// Runs `tercet-whole-sim` with these arguments. Returns its standard output, and whether it found no violation.
@@ -21,6 +23,7 @@ fn assert_is_noticed(mutant: &str, options: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow: runs the whole program under a seed"]
 fn a_seed_repeats_exactly_with_and_without_a_trace() {
     let [(first, _), (second, _), (report, has_passed)] =
         ["--trace", "--trace", "--seed"].map(|flag| simulate(&[flag, "5"]));
@@ -32,6 +35,7 @@ fn a_seed_repeats_exactly_with_and_without_a_trace() {
 /// Checks that a seed with a switch of sites passes, and gives the same output twice. The importer, `tercet demote` and
 /// `tercet promote` run on threads, which must take their turns in the same order.
 #[test]
+#[ignore = "slow: runs the whole program under a seed"]
 fn a_switch_of_sites_passes_and_repeats_exactly() {
     let [(first, has_passed), (second, _)] =
         [(); 2].map(|()| simulate(&["--seed", "5", "--sites", "switch"]));
@@ -40,8 +44,8 @@ fn a_switch_of_sites_passes_and_repeats_exactly() {
 }
 
 #[test]
-#[ignore = "takes minutes: a long test with a command of its own, see docs/testing.md"]
-fn every_mutant_of_second_sites_is_caught() {
+#[ignore = "long: takes minutes"]
+fn long_every_mutant_of_second_sites_is_caught() {
     for (mutant, story) in [
         ("follow-restored", "restored-source"),
         ("follow-stranger", "foreign-source"),
@@ -60,19 +64,20 @@ fn every_mutant_of_second_sites_is_caught() {
 
 /// Checks that the simulation detects the mutant `mirror-as-is`, as about one seed in 70 does.
 #[test]
-#[ignore = "takes minutes: a long test with a command of its own, see docs/testing.md"]
-fn the_mutant_mirror_as_is_is_caught() {
+#[ignore = "long: takes minutes"]
+fn long_the_mutant_mirror_as_is_is_caught() {
     assert_is_noticed("mirror-as-is", &["--only", "failover,crash"]);
 }
 
 #[test]
-#[ignore = "takes minutes: a long test with a command of its own, see docs/testing.md"]
+#[ignore = "long: takes minutes"]
 fn long_the_mutant_time_goes_back_is_caught() {
     assert_is_noticed("time-goes-back", &["--only", "failover,clock-step"]);
 }
 
 #[test]
-#[cfg_attr(not(debug_assertions), ignore = "optimized builds have no trace events")]
+#[cfg(debug_assertions)] // Optimized builds have no trace events.
+#[ignore = "slow: runs the whole program under a seed"]
 fn pipelines_are_squashed() {
     let (trace, _) = simulate(&["--trace", "5", "--without-faults", "--log", "tercet_runner=trace"]);
     assert!(trace.contains("commands share a transaction") && trace.contains("commands share a read"));

@@ -3,8 +3,19 @@
 use super::*;
 
 #[tokio::test]
+async fn a_second_run_gives_the_same_result_after_some_interruptions() {
+    interrupt_and_run_again(5).await;
+}
+
+#[tokio::test]
+#[ignore = "slow: recovers once for each commit of a run"]
 async fn a_second_run_gives_the_same_result_wherever_the_first_was_interrupted() {
-    for commits in 0.. {
+    interrupt_and_run_again(1).await;
+}
+
+/// Interrupts a first run after every `step`th of its commits, and checks the result of a second run each time.
+async fn interrupt_and_run_again(step: usize) {
+    for commits in (0..).step_by(step) {
         let (mut rig, names) = beside_the_log(true).await;
         if !rig.interrupt(commits).await {
             return assert!(commits > 10);

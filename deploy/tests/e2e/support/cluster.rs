@@ -3,12 +3,14 @@
 use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use tercet_cli::datadir::{DataDir, WORKERS_DEFAULT};
 use tercet_coordinator::status::{Breaker, ClusterStatus, Health, Role};
 use tercet_harness::binary::{Binary, TEST_THREADS};
+use tercet_harness::postgres::{self, Template};
 use tercet_harness::up::{self, Part, Up};
 use tercet_harness::{client, sql};
 
@@ -20,12 +22,14 @@ use super::{DEADLINE, eventually, processes, within};
 const RING_DEADLINE: Duration = Duration::from_secs(420);
 /// The interval between two polls of the status. A status request scans every partition. In a test build, faster
 /// polling would starve the clients.
-const STATUS_POLL: Duration = Duration::from_millis(500);
+const STATUS_POLL: Duration = Duration::from_millis(200);
 
 pub(crate) const FREE_PORTS: [&str; 2] = ["--resp=127.0.0.1:0", "--rest=127.0.0.1:0"];
 
 fn binary() -> Binary {
-    Binary::new(env!("CARGO_BIN_EXE_tercet").into()).with_threads(TEST_THREADS)
+    Binary::new(env!("CARGO_BIN_EXE_tercet").into())
+        .with_threads(TEST_THREADS)
+        .with_postgres(postgres::programs())
 }
 
 /// A `tercet` command with these arguments, ignoring settings in the caller's environment.
@@ -33,6 +37,20 @@ pub(crate) fn command(args: &[&str]) -> Command {
     let mut command = binary().command(args).into_std();
     // A test build on a busy machine is slow, especially at flushing a thousand partitions.
     command.env("TERCET_REQUEST_TIMEOUT", "5s").env("TERCET_SLOW_TIMEOUT", "30s");
+    command
+}
+
+/// Returns a command that runs `wrapper`, such as `nohup`, with `inner` as its further arguments and in the environment
+/// of `inner`.
+pub(crate) fn wrapped(wrapper: &[&str], inner: &Command) -> Command {
+    let mut command = Command::new(wrapper[0]);
+    command.args(&wrapper[1..]).arg(inner.get_program()).args(inner.get_args()).stdin(Stdio::null());
+    for (name, value) in inner.get_envs() {
+        match value {
+            Some(value) => command.env(name, value),
+            None => command.env_remove(name),
+        };
+    }
     command
 }
 
@@ -58,6 +76,21 @@ pub(crate) fn directory() -> tempfile::TempDir {
     up::directory(&std::env::temp_dir()).expect("temporary directories can be made")
 }
 
+/// Gives an empty data directory the databases that `tercet up` with these arguments would make, which spares it
+/// initdb. Any other directory is left alone, so a test of the first start names one that does not exist.
+fn copy_databases(dir: &Path, args: &[&str]) {
+    let is_empty = std::fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_none());
+    // A file may name the number of workers.
+    if !is_empty || args.iter().any(|arg| arg.starts_with("--config")) {
+        return;
+    }
+    let mut words = args.iter().flat_map(|arg| arg.split('=')).skip_while(|word| *word != "--workers");
+    let workers = words.nth(1).map_or(WORKERS_DEFAULT, |count| count.parse().expect("a number of workers"));
+    let databases = DataDir::at(dir).expect("a valid path").databases();
+    std::fs::create_dir(&databases).expect("the directory is ours");
+    (1..=workers).for_each(|nth| Template::of_worker().copy_to(&databases.join(format!("w{nth}"))));
+}
+
 impl Cluster {
     /// A fresh cluster on free ports, in a directory of its own.
     pub(crate) async fn start(args: &[&str]) -> Self {
@@ -75,6 +108,7 @@ impl Cluster {
     pub(crate) async fn start_with_shipped_timeouts(args: &[&str]) -> Self {
         let (dir, mut command) = (directory(), binary().command(&["up"]).into_std());
         command.args(FREE_PORTS).arg("--data-dir").arg(dir.path()).args(args);
+        copy_databases(dir.path(), args);
         let mut cluster = Self::of_command(command).await.expect("the cluster comes up");
         cluster.up.own_dir = Some(dir);
         cluster
@@ -95,6 +129,7 @@ impl Cluster {
     /// Starts the cluster of the data directory `dir` on free ports, with `env` as settings for its parts. Panics if it
     /// does not come up.
     pub(crate) async fn launch(dir: &Path, args: &[&str], env: &[(&str, &str)]) -> Self {
+        copy_databases(dir, args);
         let dir = format!("--data-dir={}", dir.display());
         let args: Vec<&str> = FREE_PORTS.iter().chain([&dir.as_str()]).chain(args).copied().collect();
         match Self::try_start(&args, env).await {
@@ -275,7 +310,7 @@ impl Cluster {
     }
 
     /// Prints the parts' last log lines, for a test that failed.
-    pub(crate) fn print_logs(&self) {
+    fn print_logs(&self) {
         let logs = std::fs::read_dir(self.up.dir().join("logs")).into_iter().flatten().flatten();
         for log in logs {
             let text = std::fs::read(log.path()).unwrap_or_default();

@@ -43,14 +43,18 @@ impl Load {
     }
 
     /// Waits until `more` further commands have been acknowledged, to keep load on during and after
-    /// an event.
+    /// an event. A busy machine may take any time for that, so only a load that stands still fails the test.
     pub(crate) async fn proceed(&mut self, more: u64) {
-        let goal = self.shared.acknowledged.load(Ordering::Relaxed) + more;
-        eventually("the load proceeds", async || {
-            assert!(self.clients.try_join_next().is_none(), "a client has failed");
-            (self.shared.acknowledged.load(Ordering::Relaxed) >= goal).then_some(())
-        })
-        .await;
+        let acknowledged = || self.shared.acknowledged.load(Ordering::Relaxed);
+        let mut reached = acknowledged();
+        let goal = reached + more;
+        while reached < goal {
+            reached = eventually("the load proceeds", async || {
+                assert!(self.clients.try_join_next().is_none(), "a client has failed");
+                Some(acknowledged()).filter(|now| *now > reached)
+            })
+            .await;
+        }
     }
 
     /// Lets every client finish its command, and checks that the counters gave out each number once.

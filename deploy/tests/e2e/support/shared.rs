@@ -1,69 +1,70 @@
-//! One default cluster of four workers, shared by all tests that need nothing special.
+//! Two default clusters of four workers, for all tests that need nothing special. Each starts with its first test, and
+//! lasts as long as the process.
 //!
-//! Tests that touch only their own keys run concurrently ([`shared`]). A test that empties the
-//! store, counts keys or kills parts runs exclusively ([`alone`]), and must leave the cluster
-//! healthy. If it fails, the cluster is discarded and the next test gets a new one. The cluster
-//! stops with the last test that uses it.
+//! Tests that touch only their own keys use a cluster together ([`shared`]). A test that empties the store, counts keys
+//! or kills parts has one to itself ([`alone`]), and must leave it healthy. If that test fails, its cluster is
+//! discarded and the next test gets a new one.
 
 use std::ops::Deref;
-use std::sync::{Arc, Weak};
 
-use tokio::sync::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use tercet_harness::janitor::Janitor;
+use tokio::sync::{Mutex, MutexGuard, OnceCell, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::Cluster;
 
-static CLUSTER: Mutex<Weak<Cluster>> = Mutex::const_new(Weak::new());
-static TURN: RwLock<()> = RwLock::const_new(());
+/// The place of one cluster. It holds a running one whenever a [`Shared`] or an [`Alone`] has its lock.
+type Slot = OnceCell<(Cluster, Janitor)>;
 
-/// Shared access to the cluster.
-pub(crate) struct Shared {
-    cluster: Arc<Cluster>,
-    _turn: RwLockReadGuard<'static, ()>,
-}
+static SLOTS: [RwLock<Slot>; 2] = [const { RwLock::const_new(OnceCell::const_new()) }; 2];
 
-/// Exclusive access to the cluster.
-pub(crate) struct Alone {
-    cluster: Option<Arc<Cluster>>,
-    _turn: RwLockWriteGuard<'static, ()>,
-}
+/// Shared access to a cluster.
+pub(crate) struct Shared(RwLockReadGuard<'static, Slot>);
+
+/// Exclusive access to a cluster.
+pub(crate) struct Alone(RwLockWriteGuard<'static, Slot>);
 
 pub(crate) async fn shared() -> Shared {
-    // Hold a reference while waiting, so that the cluster does not stop between two tests.
-    let _kept = CLUSTER.lock().await.upgrade();
-    let turn = TURN.read().await;
-    Shared { cluster: cluster().await, _turn: turn }
+    let slot = first_of(SLOTS[0].read(), SLOTS[1].read()).await;
+    slot.get_or_init(start).await;
+    Shared(slot)
 }
 
 pub(crate) async fn alone() -> Alone {
-    let _kept = CLUSTER.lock().await.upgrade();
-    let turn = TURN.write().await;
-    Alone { cluster: Some(cluster().await), _turn: turn }
+    let slot = first_of(SLOTS[0].write(), SLOTS[1].write()).await;
+    slot.get_or_init(start).await;
+    Alone(slot)
 }
 
-/// Exclusive use of the machine, for tests whose own clusters keep it busy. Neither another such test nor one
-/// of the shared cluster runs meanwhile.
-pub(crate) async fn turn() -> RwLockWriteGuard<'static, ()> {
-    TURN.write().await
+/// Waits until no other test that has called this is running. It is for the heaviest tests, such as those with several
+/// clusters, since two of them would make each other time out.
+pub(crate) async fn turn() -> MutexGuard<'static, ()> {
+    static TURN: Mutex<()> = Mutex::const_new(());
+    TURN.lock().await
 }
 
-async fn cluster() -> Arc<Cluster> {
-    let mut slot = CLUSTER.lock().await;
-    if let Some(cluster) = slot.upgrade() {
-        return cluster;
+/// Returns the output that is ready first. It prefers `one`, so that the second cluster starts only if it is needed.
+async fn first_of<T>(one: impl Future<Output = T>, other: impl Future<Output = T>) -> T {
+    tokio::select! {
+        biased;
+        output = one => output,
+        output = other => output,
     }
+}
+
+async fn start() -> (Cluster, Janitor) {
     // On a slow machine, a worker that a test has stopped would be replaced, and its return would take
     // minutes. The tests of healing have clusters of their own for that.
-    let cluster = Arc::new(Cluster::start_with_env(&[], &[("TERCET_HEARTBEAT_TIMEOUT", "60s")]).await);
+    let cluster = Cluster::start_with_env(&[], &[("TERCET_HEARTBEAT_TIMEOUT", "60s")]).await;
+    let janitor = Janitor::of_cluster(cluster.pid(), cluster.data_dir()).expect("a shell runs");
     cluster.wait_until_whole().await;
-    *slot = Arc::downgrade(&cluster);
-    cluster
+    (cluster, janitor)
 }
 
 impl Deref for Shared {
     type Target = Cluster;
 
     fn deref(&self) -> &Cluster {
-        &self.cluster
+        &self.0.get().expect("the cluster has started").0
     }
 }
 
@@ -71,22 +72,15 @@ impl Deref for Alone {
     type Target = Cluster;
 
     fn deref(&self) -> &Cluster {
-        self.cluster.as_ref().expect("held until dropped")
+        &self.0.get().expect("the cluster has started").0
     }
 }
 
 impl Drop for Alone {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            // Print the logs now and not when the cluster is dropped, since a waiting test may
-            // still hold it.
-            self.print_logs();
-            // Other tests are waiting for their turn, so the slot is unlocked, or locked by one
-            // that still considers the old cluster good.
-            if let Ok(mut slot) = CLUSTER.try_lock() {
-                *slot = Weak::new();
-            }
+            // The cluster prints its logs and stops.
+            self.0.take();
         }
-        self.cluster = None;
     }
 }

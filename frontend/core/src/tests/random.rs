@@ -268,29 +268,49 @@ fn finish(world: &mut World, seed: u64) {
 
 #[test]
 fn random_schedules_are_linearizable() {
-    const SEEDS: u64 = 1_500;
+    check_schedules(0..150);
+}
+
+#[test]
+#[ignore = "slow: runs many schedules"]
+fn further_random_schedules_are_linearizable() {
+    check_schedules(150..1_500);
+}
+
+fn check_schedules(seeds: std::ops::Range<u64>) {
     /// Seeds for rare cases. In 19,893, one copy of a put is stored and a later copy refused, so the put must
     /// not be reported as not applied.
     const ONCE_FAILED: [u64; 1] = [19_893];
     let mut answered = 0;
-    for seed in (0..SEEDS).chain(ONCE_FAILED) {
+    let count = seeds.end - seeds.start;
+    for seed in seeds.chain(ONCE_FAILED) {
         for history in schedule(seed) {
             answered += history.iter().filter(|e| e.returned != u64::MAX).count();
             assert!(is_linearizable(&history), "seed {seed}: {history:#?}");
         }
     }
     // The schedules must not be so rough that nothing happens in them.
-    assert!(answered as u64 > SEEDS * 8, "only {answered} operations were answered");
+    assert!(answered as u64 > count * 8, "only {answered} operations were answered");
 }
 
 #[test]
 fn random_ring_changes_are_linearizable() {
-    const SEEDS: u64 = 600;
+    check_ring_changes(0..60);
+}
+
+#[test]
+#[ignore = "slow: runs many schedules"]
+fn further_random_ring_changes_are_linearizable() {
+    check_ring_changes(60..600);
+}
+
+fn check_ring_changes(seeds: std::ops::Range<u64>) {
     /// Seeds for rare cases. In 5,441, one replica may yet store a flush, so it must not go out under a
     /// second ballot.
     const ONCE_FAILED: [u64; 1] = [5_441];
     let (mut answered, mut changes) = (0, 0);
-    for seed in (0..SEEDS).chain(ONCE_FAILED) {
+    let count = seeds.end - seeds.start;
+    for seed in seeds.chain(ONCE_FAILED) {
         let (histories, changed) = schedule_with_ring_changes(seed);
         changes += changed;
         for history in histories {
@@ -298,6 +318,6 @@ fn random_ring_changes_are_linearizable() {
             assert!(is_linearizable(&history), "seed {seed}: {history:#?}");
         }
     }
-    assert!(answered as u64 > SEEDS * 8, "only {answered} operations were answered");
-    assert!(changes as u64 > SEEDS * 2, "only {changes} ring changes began");
+    assert!(answered as u64 > count * 8, "only {answered} operations were answered");
+    assert!(changes as u64 > count * 2, "only {changes} ring changes began");
 }

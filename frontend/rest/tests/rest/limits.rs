@@ -169,6 +169,7 @@ async fn shutdown_finishes_open_requests_and_accepts_no_new_ones() {
 }
 
 #[tokio::test]
+#[ignore = "slow: moves many megabytes through the gateway"]
 async fn only_a_few_listings_run_at_once() {
     let gateway = start().await;
     crate::listing::fill(&gateway, 20_000, 1_000).await;

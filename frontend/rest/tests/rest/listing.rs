@@ -94,6 +94,7 @@ async fn paging_lists_every_key_once() {
 }
 
 #[tokio::test]
+#[ignore = "slow: moves 50 MB through the gateway"]
 async fn a_listing_goes_at_the_reader_s_pace() {
     const COUNT: usize = 50_000;
     const VALUE_BYTES: usize = 1_000;

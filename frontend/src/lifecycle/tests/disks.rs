@@ -34,6 +34,7 @@ async fn until_all_workers_store(frontend: &Frontend) {
 /// The worker that is short of space has missed a large value, and repair may not copy it there. Then another worker
 /// stops, so that a quorum needs this one.
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_worker_without_room_for_copies_takes_the_pieces_that_a_put_needs() {
     let (key, value) = (Key::new(Database::ZERO, "large").unwrap(), "v".repeat(1_200_000));
     for command in ["EXPIRE large 1000 => 1", "GETRANGE large -2 -1 => vv"] {
@@ -61,6 +62,7 @@ async fn a_worker_without_room_for_copies_takes_the_pieces_that_a_put_needs() {
 /// Damages each of the keys in two ways: once so that it fails its checksum, and once so that it passes but does
 /// not decode.
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn the_status_names_recover_if_the_log_or_the_numbering_is_damaged_on_all_copies() {
     const LOG: Names = Names::UNSHARDED;
     let check = async |key: Key, what: &str, passes_checksum: bool| {

@@ -95,6 +95,7 @@ async fn active(frontends: &[Frontend]) -> usize {
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn three_frontends_agree_on_one_and_hand_over_without_an_error() {
     let (mut frontends, _workers) = start(3, |_| {}).await;
     let mut clients = Vec::new();
@@ -129,6 +130,7 @@ async fn three_frontends_agree_on_one_and_hand_over_without_an_error() {
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_frontend_that_cannot_reach_the_active_one_takes_over_when_the_workers_miss_it() {
     // Bound but not listening, so it refuses connections.
     let nowhere = TcpSocket::new_v4().unwrap();
@@ -141,6 +143,7 @@ async fn a_frontend_that_cannot_reach_the_active_one_takes_over_when_the_workers
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_frontend_that_loses_all_other_parts_sends_its_clients_away() {
     let (mut frontends, workers) = start(2, |_| {}).await;
     let cut_off = frontends.remove(active(&frontends).await);
@@ -168,6 +171,7 @@ async fn http(frontend: &Frontend, request: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_frontend_with_another_setting_is_named_at_every_frontend() {
     let mut settings = [("a", 32), ("b", 32), ("forgotten", 16)].into_iter();
     let (frontends, _workers) = start(3, |config| {
@@ -186,6 +190,7 @@ async fn a_frontend_with_another_setting_is_named_at_every_frontend() {
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_shard_on_which_no_command_ends_is_not_ready() {
     let timeout = Duration::from_secs(1);
     let (frontends, _workers) =
@@ -205,6 +210,7 @@ async fn a_shard_on_which_no_command_ends_is_not_ready() {
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn logins_and_changes_of_users_wait_for_a_resharding() {
     let (frontends, _workers) = start(2, |_| {}).await;
     let mut clients = [connect(&frontends[0]).await, connect(&frontends[1]).await];
@@ -236,6 +242,7 @@ pub(super) async fn read_to_end(mut socket: TcpStream) -> String {
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_sentinel_port_is_only_a_sentinel_on_the_active_frontend_and_on_a_standby() {
     let (frontends, _workers) = start(2, |config| config.sentinel_listen = Some(ANY_PORT)).await;
     for (frontend, other) in frontends.iter().zip(frontends.iter().rev()) {
@@ -251,6 +258,7 @@ async fn a_sentinel_port_is_only_a_sentinel_on_the_active_frontend_and_on_a_stan
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn an_open_sentinel_port_allows_only_discovery_on_both_frontends_and_after_a_failover() {
     const REFUSED: &str =
         "SENTINEL FAILOVER x => -NOAUTH… \n SUBSCRIBE news => -NOAUTH… \n CLIENT LIST => -NOAUTH…";
@@ -291,6 +299,7 @@ async fn an_open_sentinel_port_allows_only_discovery_on_both_frontends_and_after
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 6)]
+#[ignore = "slow: starts a cluster of its own"]
 async fn many_cores_serve_and_count_their_keys() {
     let (frontends, _workers) = start(1, |_| {}).await;
     active(&frontends).await;
@@ -366,6 +375,7 @@ async fn the_status_shows_the_zones_of_the_ring_and_not_those_that_workers_repor
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_leader_that_the_workers_never_chose_does_not_stop_the_cluster() {
     use tercet_proto::frontends::{Claim, PollRequest, Report};
 
@@ -396,6 +406,7 @@ async fn a_leader_that_the_workers_never_chose_does_not_stop_the_cluster() {
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_frontend_with_a_lower_maxmemory_than_the_others_does_not_evict_by_it() {
     let mut limits = [1, 1 << 30].into_iter();
     let (mut frontends, _workers) = start(2, |config| {

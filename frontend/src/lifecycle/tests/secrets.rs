@@ -5,6 +5,7 @@ use tercet_config::Secret;
 use super::roles::{connect, empty_disks, start_on, until};
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_cluster_forms_as_soon_as_both_sides_have_the_same_secret() {
     let [of_frontends, of_workers] = ["one", "another"].map(Secret::new);
     let (frontends, _workers) = start_on(
@@ -22,6 +23,7 @@ async fn a_cluster_forms_as_soon_as_both_sides_have_the_same_secret() {
 }
 
 #[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_new_password_resets_the_default_user_and_leaves_the_rest_alone() {
     let password = Secret::new("old");
     let (frontends, workers) =

@@ -77,16 +77,19 @@ fn commands_on_missing_keys_send_the_events_of_redis() {
 }
 
 #[test]
+#[ignore = "slow: sends thousands of commands to Tercet and to Redis"]
 fn commands_on_existing_keys_send_the_events_of_redis() {
     compare(Both::refill, |commands| commands);
 }
 
 #[test]
+#[ignore = "slow: sends thousands of commands to Tercet and to Redis"]
 fn transactions_send_the_events_of_redis() {
     compare(Both::refill, |commands| [vec![words("MULTI")], commands, vec![words("EXEC")]].concat());
 }
 
 #[test]
+#[ignore = "slow: sends thousands of commands to Tercet and to Redis"]
 fn scripts_send_the_events_of_redis() {
     compare(Both::refill, |commands| {
         let eval = words("EVAL redis.call('PUBLISH','before','');redis.call(unpack(ARGV)) 0");

@@ -17,6 +17,7 @@ const IDLE_WRITES: &str = "
 ";
 
 #[test]
+#[ignore = "slow: sends thousands of commands to Tercet and to Redis"]
 fn each_command_aborts_the_same_watches_as_in_redis() {
     let Some(mut both) = Both::start() else { return };
     let mut wrong = Vec::new();

@@ -205,7 +205,17 @@ impl World {
 
 #[test]
 fn answers_match_the_model_in_random_schedules() {
-    for seed in 0..300 {
+    check_schedules(0..40);
+}
+
+#[test]
+#[ignore = "slow: runs many schedules"]
+fn answers_match_the_model_in_further_random_schedules() {
+    check_schedules(40..300);
+}
+
+fn check_schedules(seeds: std::ops::Range<u64>) {
+    for seed in seeds {
         let result = std::panic::catch_unwind(|| {
             let mut world = World {
                 rng: StdRng::seed_from_u64(seed),
