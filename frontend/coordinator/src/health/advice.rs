@@ -44,7 +44,7 @@ pub(super) fn of(name: Name) -> (Severity, &'static str) {
             (Problem, "check the worker's setting `advertise`, and the network on the way there")
         }
         Name::WorkerNotVoting => {
-            (Warning, "keep all other workers running, so that they can verify or refill it")
+            (Warning, "keep all other workers running; if it lasts, check that its `advertise` can be reached")
         }
         Name::WorkerRefused => {
             (Problem, "stop that process, unless it has the data that you want: the runbook has each cause")
