@@ -13,6 +13,7 @@ mod faults;
 mod history;
 mod model;
 mod os;
+mod remedies;
 mod run;
 mod scenario;
 mod sites;
@@ -30,6 +31,7 @@ use parking_lot::Mutex;
 use tercet_common::mutants::{self, Mutant};
 
 use crate::faults::Fault;
+use crate::remedies::Remedy;
 use crate::scenario::Choices;
 use crate::sites::plan::Story;
 
@@ -65,6 +67,9 @@ struct Arguments {
     /// Give every seed a second site, and this story
     #[arg(long, value_name = "STORY")]
     sites: Option<Story>,
+    /// Give every seed the trouble that this remedy is for, and try the remedy
+    #[arg(long, value_name = "REMEDY", conflicts_with_all = ["only", "sites"])]
+    remedy: Option<Remedy>,
     /// Break this rule of docs/protocol.md, to see whether a seed notices
     #[arg(long, value_name = "NAME", value_parser = mutant_named)]
     mutant: Option<Mutant>,
@@ -85,7 +90,7 @@ impl Arguments {
     fn choices(&self) -> Choices {
         let chosen = Fault::value_variants().iter().copied().filter(|fault| self.only.contains(fault));
         let faults = (self.without_faults || !self.only.is_empty()).then(|| chosen.collect());
-        Choices { faults, story: self.sites }
+        Choices { faults, story: self.sites, remedy: self.remedy }
     }
 }
 
@@ -151,6 +156,12 @@ fn run_in_child(seed: u64, arguments: &Arguments) -> Vec<String> {
     }
     child.args(
         arguments.sites.and_then(|it| it.to_possible_value()).map(|it| format!("--sites={}", it.get_name())),
+    );
+    child.args(
+        arguments
+            .remedy
+            .and_then(|it| it.to_possible_value())
+            .map(|it| format!("--remedy={}", it.get_name())),
     );
     child.args(arguments.mutant.map(|mutant| format!("--mutant={}", mutant.name())));
     let output = child.output().expect("this program can be started");

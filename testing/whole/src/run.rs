@@ -24,6 +24,7 @@ use crate::faults::{Fault, clocks};
 use crate::history::Histories;
 use crate::os::random::{chance, millis, within};
 use crate::os::{self, clock};
+use crate::remedies::Remedy;
 use crate::scenario::{Choices, Scenario};
 use crate::sites::following::Following;
 use crate::sites::{Sites, drills};
@@ -66,6 +67,8 @@ pub(crate) enum Violation {
     Readiness,
     /// No health condition named the fault while clients failed, or a condition stayed after the faults.
     Health,
+    /// An operator did what Tercet advises, and it did not help.
+    Remedy,
     /// A damaged or lost copy of a row was not repaired in time after the faults.
     Unrepaired,
     /// The disks have lost rows that no client deleted.
@@ -251,9 +254,12 @@ impl Run {
         eventually(LONG_REST, || self.has_first_keys().is_err()).await;
     }
 
-    async fn direct(self: Arc<Self>) {
+    async fn direct(self: Arc<Self>, remedy: Option<Remedy>) {
         if let Err(why) = self.found_cluster().await {
             return self.report(Violation::NoRecovery, format!("the cluster did not start: {why}"));
+        }
+        if let Some(remedy) = remedy {
+            return remedy.perform(self).await;
         }
         let sites = match Sites::found(&self).await {
             Ok(Some(sites)) if sites.story().is_drill() => return drills::perform(sites).await,
@@ -307,7 +313,8 @@ pub(crate) struct RunOutcome {
 /// product's statics and threads stay behind.
 pub(crate) fn simulate(seed: u64, choices: Choices) -> RunOutcome {
     os::simulate(seed);
-    let scenario = Scenario::draw(choices);
+    let remedy = choices.remedy;
+    let scenario = remedy.into_iter().fold(Scenario::draw(choices), Scenario::for_remedy);
     note!("{scenario:?}");
     let (actions, inbox) = mpsc::channel();
     let run = Arc::new(Run {
@@ -332,7 +339,7 @@ pub(crate) fn simulate(seed: u64, choices: Choices) -> RunOutcome {
         last_number: AtomicU64::new(0),
     });
     let mut world = World::new(run.clone());
-    world.run(run.clone().direct(), inbox);
+    world.run(run.clone().direct(remedy), inbox);
     let digest = world.network.digest();
     // The process ends soon, and is quicker without taking everything apart.
     std::mem::forget(world);

@@ -14,6 +14,7 @@ use tercet_worker::Config as WorkerConfig;
 use crate::faults::Fault;
 use crate::os::network::ip;
 use crate::os::random::{chance, millis, pick, within};
+use crate::remedies::Remedy;
 use crate::sites::plan::{Layout, Plan, Story};
 
 const CLUSTER_SECRET: &str = "simulated";
@@ -23,6 +24,7 @@ const VIRTUAL_NODES: u32 = 8;
 pub(crate) struct Choices {
     pub(crate) faults: Option<Vec<Fault>>,
     pub(crate) story: Option<Story>,
+    pub(crate) remedy: Option<Remedy>,
 }
 
 /// The cluster, settings, faults and clients of one seed.
@@ -194,6 +196,34 @@ impl Scenario {
             has_follower: shards == 1 && sites.is_none() && chance(1.0 / 3.0),
             sites,
             faults,
+        }
+    }
+
+    /// Turns this into the cluster of a remedy's drill, which has two frontends and the default timeouts. The seed still
+    /// decides the delays of the network and the disks.
+    pub(crate) fn for_remedy(self, remedy: Remedy) -> Self {
+        let (frontend, worker) = (Config::new(Vec::new()), WorkerConfig::new(self.worker_id(0), ""));
+        Self {
+            frontends: 2,
+            workers: 3,
+            leavers: 0,
+            shards: remedy.shards(),
+            // No fault is injected, but this one provides spare machines.
+            faults: vec![Fault::Clones],
+            lists_foreign_frontend: false,
+            statement_timeout: worker.statement_timeout,
+            slow_timeout: frontend.slow_timeout,
+            request_timeout: frontend.request_timeout,
+            replica_timeout: frontend.replica_timeout,
+            heartbeat_interval: worker.heartbeat_interval,
+            scrub_interval: frontend.scrub_interval,
+            // Reads must show what the workers hold.
+            has_owner_cache: false,
+            read_leases: vec![frontend.read_lease; 2],
+            clients: Clients { watch_lifetimes: false, ..self.clients },
+            sites: None,
+            scarcity: None,
+            ..self
         }
     }
 

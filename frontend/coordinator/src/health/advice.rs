@@ -43,9 +43,10 @@ pub(super) fn of(name: Name) -> (Severity, &'static str) {
         Name::WorkerUnreachable => {
             (Problem, "check the worker's setting `advertise`, and the network on the way there")
         }
-        Name::WorkerNotVoting => {
-            (Warning, "keep all other workers running; if it lasts, check that its `advertise` can be reached")
-        }
+        Name::WorkerNotVoting => (
+            Warning,
+            "keep all other workers running; if it lasts, check that its `advertise` can be reached",
+        ),
         Name::WorkerRefused => {
             (Problem, "stop that process, unless it has the data that you want: the runbook has each cause")
         }

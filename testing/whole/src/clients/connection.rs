@@ -213,7 +213,7 @@ pub(super) async fn spawn_with_timeout<T: Send + 'static>(
 }
 
 /// Sends one command to a random frontend, follows at most one MOVED redirection, and returns the reply.
-pub(super) async fn call_owner(run: Arc<Run>, command: String) -> Reply {
+pub(crate) async fn call_owner(run: Arc<Run>, command: String) -> Reply {
     let reply = call_once(run.clone(), within(0..run.scenario.frontends), command.clone()).await;
     match reply.moved_to() {
         Some(frontend) => call_once(run, frontend, command).await,

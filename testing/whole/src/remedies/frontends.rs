@@ -1,0 +1,52 @@
+//! Drills for frontends that are missing, cut off or set up wrongly.
+
+use tercet_common::symptom::Name;
+
+use super::drill::{Drill, FRONTENDS, Outcome};
+use crate::world::Action;
+
+pub(super) async fn mend_network(drill: &mut Drill) -> Outcome {
+    let (run, [frontend, _]) = (drill.run.clone(), FRONTENDS);
+    let wires =
+        || (1..run.scenario.client_machine()).flat_map(|other| [(frontend, other), (other, frontend)]);
+    wires().for_each(|(from, to)| run.act(from, Action::CutWireTo(to)));
+    drill.await_condition(Name::FrontendCutOff).await?;
+    drill.write().await?;
+    wires().for_each(|(from, to)| run.act(from, Action::MendWireTo(to)));
+    Ok(())
+}
+
+async fn lose_second(drill: &mut Drill) -> Outcome {
+    drill.run.act(FRONTENDS[1], Action::Kill);
+    drill.await_condition(Name::FrontendDown).await?;
+    drill.write().await
+}
+
+pub(super) async fn start(drill: &mut Drill) -> Outcome {
+    lose_second(drill).await?;
+    drill.run.act(FRONTENDS[1], Action::Start);
+    Ok(())
+}
+
+pub(super) async fn forget(drill: &mut Drill) -> Outcome {
+    lose_second(drill).await?;
+    for worker in drill.run.workers() {
+        drill.restart_worker(worker, |config| config.frontends.truncate(1)).await;
+    }
+    Ok(())
+}
+
+pub(super) async fn separate_addresses(drill: &mut Drill) -> Outcome {
+    let shared = drill.run.scenario.frontend_config(FRONTENDS[0]).resp_listen.to_string();
+    drill.restart_frontend(FRONTENDS[1], |config| config.resp_advertise = Some(shared)).await;
+    drill.await_condition(Name::SharedAddress).await?;
+    drill.restart_frontend(FRONTENDS[1], |_| {}).await;
+    Ok(())
+}
+
+pub(super) async fn align_settings(drill: &mut Drill) -> Outcome {
+    drill.restart_frontend(FRONTENDS[1], |config| config.value_bytes_max = 1 << 10).await;
+    drill.await_condition(Name::SettingsDiffer).await?;
+    drill.restart_frontend(FRONTENDS[1], |_| {}).await;
+    Ok(())
+}

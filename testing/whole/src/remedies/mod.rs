@@ -1,0 +1,77 @@
+//! Tries the remedies of `docs/remedies.md`. Each drill gets into one kind of trouble, waits for the condition that names
+//! it, and does what the advice says. A minute later that condition must have ended, and clients must be served.
+
+mod data;
+mod drill;
+mod frontends;
+mod workers;
+
+use std::sync::Arc;
+
+use clap::ValueEnum;
+use futures_util::FutureExt;
+
+use self::drill::Drill;
+use crate::run::{Run, Violation};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Remedy {
+    StartWorker,
+    StartOneOfTwo,
+    StartWorkersForFrontends,
+    EmptyDatabase,
+    NewName,
+    DeleteKeys,
+    RaiseMaxmemory,
+    EvictKeys,
+    DropIndex,
+    RaiseSearchMemory,
+    ReturnIntactCopy,
+    ReplaceDamagedKeys,
+    MendNetwork,
+    StartFrontend,
+    ForgetFrontend,
+    SeparateAddresses,
+    AlignSettings,
+}
+
+impl Remedy {
+    pub(crate) fn shards(self) -> u16 {
+        if self == Self::SeparateAddresses { 2 } else { 1 }
+    }
+
+    pub(crate) async fn perform(self, run: Arc<Run>) {
+        let mut drill = Drill::new(run.clone());
+        let outcome = async {
+            drill.write().await?;
+            self.apply(&mut drill).await?;
+            drill.check_a_minute_later().await
+        };
+        if let Err(why) = outcome.await {
+            run.report(Violation::Remedy, format!("{self:?}: {why}"));
+        }
+    }
+
+    async fn apply(self, drill: &mut Drill) -> Result<(), String> {
+        let steps = match self {
+            Self::StartWorker => workers::start(drill).boxed(),
+            Self::StartOneOfTwo => workers::start_one_of_two(drill).boxed(),
+            Self::StartWorkersForFrontends => workers::start_for_frontends(drill).boxed(),
+            Self::EmptyDatabase => workers::give_empty_database(drill).boxed(),
+            Self::NewName => workers::replace_under_new_name(drill).boxed(),
+            Self::DeleteKeys => data::at_maxmemory(drill, "DEL ballast").boxed(),
+            Self::RaiseMaxmemory => data::at_maxmemory(drill, "CONFIG SET maxmemory 100mb").boxed(),
+            Self::EvictKeys => data::evict(drill).boxed(),
+            Self::DropIndex => data::drop_index(drill).boxed(),
+            Self::RaiseSearchMemory => data::raise_search_memory(drill).boxed(),
+            Self::ReturnIntactCopy => data::return_intact_copy(drill).boxed(),
+            Self::ReplaceDamagedKeys => data::replace_damaged_keys(drill).boxed(),
+            Self::MendNetwork => frontends::mend_network(drill).boxed(),
+            Self::StartFrontend => frontends::start(drill).boxed(),
+            Self::ForgetFrontend => frontends::forget(drill).boxed(),
+            Self::SeparateAddresses => frontends::separate_addresses(drill).boxed(),
+            Self::AlignSettings => frontends::align_settings(drill).boxed(),
+        };
+        steps.await
+    }
+}
