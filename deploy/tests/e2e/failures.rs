@@ -239,16 +239,19 @@ async fn restart_after_load(clients: usize, commands: u64) {
     load.proceed(commands).await;
     let memories = load.finish().await;
     let mut redis = cluster.redis().await;
-    let () = redis.set_ex("expires", "later", 10_000).await.unwrap();
+    let () = redis.set_ex("expires", "later", 10_000).await.expect("the cluster answers");
     cluster.stop().await;
 
     let cluster = Cluster::start_in(dir.path(), &[]).await;
     memories.verify(cluster.resp()).await;
     let mut redis = cluster.redis().await;
-    assert_eq!(redis.get::<_, String>("expires").await.unwrap(), "later");
-    assert!((1..=10_000).contains(&redis.ttl::<_, i64>("expires").await.unwrap()));
+    assert_eq!(redis.get::<_, String>("expires").await.expect("the cluster answers"), "later");
+    assert!((1..=10_000).contains(&redis.ttl::<_, i64>("expires").await.expect("the cluster answers")));
     // Counting goes on where it was.
-    let before: i64 = redis.get("restart:counter:0").await.unwrap();
-    assert_eq!(redis.incr::<_, _, i64>("restart:counter:0", 1).await.unwrap(), before + 1);
+    let before: i64 = redis.get("restart:counter:0").await.expect("the cluster answers");
+    assert_eq!(
+        redis.incr::<_, _, i64>("restart:counter:0", 1).await.expect("the cluster answers"),
+        before + 1
+    );
     cluster.stop().await;
 }

@@ -9,7 +9,7 @@ use crate::support::{Cluster, eventually, turn};
 
 /// Connects once the frontend serves keys. One that has just started answers LOADING.
 async fn connect(path: &Path) -> MultiplexedConnection {
-    let client = redis::Client::open(format!("redis+unix://{}?db=2", path.display())).unwrap();
+    let client = redis::Client::open(format!("redis+unix://{}?db=2", path.display())).expect("a URL");
     let config = redis::AsyncConnectionConfig::new().set_response_timeout(None).set_connection_timeout(None);
     let attempt = async || {
         let mut connection = client.get_multiplexed_async_connection_with_config(&config).await.ok()?;
@@ -21,7 +21,7 @@ async fn connect(path: &Path) -> MultiplexedConnection {
 
 async fn ask<T: redis::FromRedisValue>(client: &mut MultiplexedConnection, line: &str) -> T {
     let words = Vec::from_iter(line.split(' '));
-    redis::cmd(words[0]).arg(&words[1..]).query_async(client).await.unwrap()
+    redis::cmd(words[0]).arg(&words[1..]).query_async(client).await.expect("the command succeeds")
 }
 
 #[tokio::test]

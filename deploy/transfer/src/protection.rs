@@ -45,7 +45,8 @@ pub(crate) struct Side {
 
 impl Side {
     pub(crate) fn of(server: &mut Client) -> anyhow::Result<Self> {
-        retry(&server.address().to_owned(), || Self::ask(server))
+        let address = server.address().to_owned();
+        retry(&address, || Self::ask(server))
     }
 
     /// Asks a server, without retries. What it refuses to tell counts as absent.
