@@ -586,7 +586,7 @@ mod tests {
 
     #[test]
     fn a_duplicate_upload_is_refused_only_while_the_first_is_under_way() {
-        let (bodies, key) = (Bodies::new(Weak::new()), Key::new(Database::ZERO, "k").unwrap());
+        let (bodies, key) = (Bodies::new(Weak::new(), 1 << 20), Key::new(Database::ZERO, "k").unwrap());
         let body = Body::new(BodyId::new(tercet_common::Incarnation(1), 1), 1);
         let begin = |worker| bodies.begin_upload(worker, &key, body);
         let first = begin(0).unwrap();
@@ -597,7 +597,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_fetch_waits_for_memory_while_others_make_progress() {
-        let (bodies, timeout) = (Bodies::new(Weak::new()), Duration::from_secs(2));
+        let (bodies, timeout) = (Bodies::new(Weak::new(), 1 << 20), Duration::from_secs(2));
         let all = bodies.reserve(usize::MAX, timeout).await.unwrap();
         assert_eq!(bodies.reserve(1, timeout).await.err(), Some(Missing::Full));
         let slow_fetch = async {

@@ -40,9 +40,9 @@ pub(super) fn calls(arguments: &[Argument], times: usize) -> Vec<Call> {
     for at in 0..forms.len() {
         calls.extend(others(at).map(|one| call(&[one])));
         let Some(last) = others(at).next_back().filter(|_| times == 1) else { continue };
-        for earlier in 0..at {
+        for (earlier, its_forms) in forms[..at].iter().enumerate() {
             // Of an option with many forms, the first two and the last stand for all.
-            let is_at_an_end = |(_, nth): &(usize, usize)| *nth <= 2 || nth + 1 == forms[earlier].len();
+            let is_at_an_end = |(_, nth): &(usize, usize)| *nth <= 2 || nth + 1 == its_forms.len();
             calls.extend(others(earlier).filter(is_at_an_end).map(|first| call(&[first, last])));
         }
     }
