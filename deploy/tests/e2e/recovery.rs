@@ -85,6 +85,8 @@ impl Machines {
         let path = format!("{}:{}", self.home.path().display(), std::env::var("PATH").unwrap_or_default());
         let mut bash = tokio::process::Command::new("bash");
         bash.args(["-ec", script]).env_clear().env("PATH", path).env("HOME", self.home.path());
+        // A recovery saves doubtful keys in the current directory.
+        bash.current_dir(self.home.path());
         bash.env("TERCET_DATA_DIR", self.cluster.data_dir()).env("TERCET_SSH_DATABASE", "postgres");
         in_time(script, bash.kill_on_drop(true).output()).await.expect("bash runs")
     }

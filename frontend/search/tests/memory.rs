@@ -47,7 +47,8 @@ fn text(nth: u64, count: u64, vocabulary: u64) -> String {
 fn an_index_reports_the_memory_that_it_takes() {
     let vector =
         |nth: u64, len: u64| Vec::from_iter((0..len).flat_map(|at| (mix(nth + at) as f32).to_le_bytes()));
-    let cases: [(&str, u64, &dyn Fn(u64) -> Vec<u8>); 10] = [
+    type Values<'a> = &'a dyn Fn(u64) -> Vec<u8>;
+    let cases: [(&str, u64, Values<'_>); 10] = [
         ("TEXT", 200, &|nth| text(nth, 100, u64::MAX).into()),
         ("TEXT", 1_000, &|nth| text(nth, 40, 2_000).into()),
         ("TEXT", 1_000, &|nth| text(nth, 40, 100).into()),
