@@ -3,6 +3,8 @@
 //! That frontend relies on a log without gaps, whose keys nobody has written since. So a new head ends the log
 //! before its first gap, and an exit marker voids the steps of each key that has moved on, or that they would damage.
 
+mod earlier;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
@@ -16,7 +18,7 @@ use super::doubtful::Dropped;
 use super::report::Doubt;
 use super::survivors::Survivors;
 use super::values;
-use super::versions::{Copies, Held};
+use super::versions::{Choice, Copies, Held};
 
 /// The number of keys that are read in one request. As many empty slots in a row are taken as the end of a log.
 const KEYS_AT_ONCE: usize = 128;
@@ -144,12 +146,15 @@ async fn amend(survivors: &Survivors, names: Names) -> anyhow::Result<Amendment>
         log.amendment.dropped.extend(result.filter(|_| !log.is_obsolete));
         log.amendment.doubts.push((Doubt::BehindGap, key.clone()));
     }
+    log.rescue_earlier_steps([&steps, &cut_off]).await?;
     Ok(log.amendment)
 }
 
 struct Log<'a> {
     survivors: &'a Survivors,
     names: Names,
+    /// The indexes of the disks from which the log is read, or `None` for all.
+    only: Option<&'a [usize]>,
     amendment: Amendment,
     /// Whether the log may have lost acknowledged batches, so that its steps may be older than the stored versions.
     is_incomplete: bool,
@@ -160,7 +165,14 @@ struct Log<'a> {
 impl<'a> Log<'a> {
     fn new(survivors: &'a Survivors, names: Names) -> Self {
         let amendment = Amendment { names, ..Amendment::default() };
-        Self { survivors, names, amendment, is_incomplete: false, is_obsolete: false }
+        Self { survivors, names, only: None, amendment, is_incomplete: false, is_obsolete: false }
+    }
+
+    /// Chooses the version of one of the log's own keys, among the disks from which the log is read.
+    async fn choose(&self, copies: &Copies) -> anyhow::Result<Choice> {
+        let Some(disks) = self.only else { return self.survivors.choose(copies).await };
+        let rows = disks.iter().filter_map(|index| copies.held[*index].row());
+        Ok(Choice { row: rows.max_by_key(|row| row.ballot).cloned(), doubt: None })
     }
 
     /// Adds a new head to the amendment, which ends the log at its first gap. Returns the steps before that gap, and
@@ -297,7 +309,7 @@ impl<'a> Log<'a> {
     async fn decode(&mut self, keys: &[Key]) -> anyhow::Result<Vec<Option<(Vec<u8>, Stored)>>> {
         let mut found = Vec::new();
         for (key, copies) in keys.iter().zip(Copies::read(&self.survivors.disks, keys).await?) {
-            let choice = self.survivors.choose(&copies).await?;
+            let choice = self.choose(&copies).await?;
             if matches!(choice.doubt, Some(Doubt::Unreadable | Doubt::OlderVersion)) {
                 self.amendment.doubts.push((Doubt::LogIncomplete, key.clone()));
             }
@@ -411,7 +423,8 @@ impl<'a> Log<'a> {
 
     async fn overflow_row(&self, name: &Key) -> anyhow::Result<Option<Content>> {
         let copies = Copies::read(&self.survivors.disks, std::slice::from_ref(name)).await?;
-        let row = choose(self.survivors, &copies[0]).await?;
+        let Choice { row, doubt } = self.choose(&copies[0]).await?;
+        let row = row.filter(|_| doubt != Some(Doubt::Unreadable));
         let Some(row) = row.filter(|row| row.content != Content::Tombstone) else { return Ok(None) };
         Ok(values::bytes(&self.survivors.disks, &row.key, &row.content)
             .await?

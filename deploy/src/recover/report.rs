@@ -35,6 +35,8 @@ pub(super) enum Doubt {
     BehindGap,
     LogIncomplete,
     EarlierShard,
+    FromEarlierLog,
+    OnlyInEarlierLog,
 }
 
 impl Doubt {
@@ -59,6 +61,12 @@ impl Doubt {
             }
             Self::BehindGap => "Keys of transactions behind a gap in the log, which are not replayed",
             Self::LogIncomplete => "Parts of the transaction log that are lost, with changes to unknown keys",
+            Self::FromEarlierLog => {
+                "Keys that get their value from the log of earlier disks, because a later disk has missed that write"
+            }
+            Self::OnlyInEarlierLog => {
+                "Keys whose changes in the log of earlier disks are left out, because they may have been written since"
+            }
             Self::EarlierShard => {
                 "Keys whose changes in the logs of an earlier cluster's shards are left out, because the cluster that \
                  was founded over its rows may have written them since"

@@ -108,6 +108,45 @@ async fn logged_values_that_a_later_disk_overrules_are_saved() {
     assert!([overwritten, collected].iter().all(|name| saved.contains(&(name.as_bytes(), "logged".into()))));
 }
 
+/// Disks 0 and 1 have a batch in their log. Disk 2 is from a later moment and has trimmed it, but has missed two of its
+/// puts.
+async fn trimmed_at_a_later_disk() -> Rig {
+    let rig = Rig::new(3).await;
+    rig.put_head(ALL, 0).await;
+    rig.put(ALL, key("old"), 1, text("v")).await;
+    rig.put_batch(ALL, 0, ["missed", "old", "put", "rewritten", "collected"].map(set).into()).await;
+    rig.put(&[2], key("put"), 5, text("logged")).await;
+    rig.put(&[2], key("rewritten"), 6, text("later")).await;
+    rig.collect(&[2], "collected", 7).await;
+    let head = v1::LogHead { tenure: TENURE, first_segment: 1, ..Default::default() };
+    let log = v1::TransactionLog { steps: vec![step("", Action::Head(head))], ..Default::default() };
+    rig.put(&[2], LOG.head(), 9, Content::string(log.encode_to_vec(), None)).await;
+    let mark =
+        |nth| HighWaterMark { worker: id(nth), uuid: format!("u{nth}"), boot_generation: 1, journal_seq: 99 };
+    let progress = PeerProgress { witnesses: vec![mark(0), mark(1)], positions: Vec::new() };
+    rig.disk(2).await.store.remember(progress).await.unwrap();
+    rig
+}
+
+#[tokio::test]
+async fn writes_that_only_the_log_of_an_earlier_quorum_has_stay() {
+    let mut rig = trimmed_at_a_later_disk().await;
+    let saved = recover_and_read(&mut rig).await;
+    let values = ["missed", "old", "put", "rewritten"].map(|name| rig.get(&key(name)));
+    assert_eq!(values, ["logged", "logged", "logged", "later"].map(|value| Some(text(value))));
+    assert_eq!(rig.get(&key("collected")), None);
+    assert_eq!(strings(&saved[&Doubt::OnlyInEarlierLog]), [(&b"collected"[..], "logged".into())]);
+}
+
+#[tokio::test]
+async fn writes_that_only_the_log_of_one_earlier_disk_has_are_saved() {
+    let mut rig = trimmed_at_a_later_disk().await.only(&[0, 2]);
+    let saved = recover_and_read(&mut rig).await;
+    let names = Vec::from_iter(saved[&Doubt::OnlyInEarlierLog].iter().map(|saved| &saved.key[..]));
+    assert_eq!(names, [&b"collected"[..], b"missed", b"old"]);
+    assert_eq!(rig.get(&key("old")), Some(text("v")));
+}
+
 #[tokio::test]
 async fn the_clusters_own_data_stays_if_its_deletion_is_in_doubt() {
     let mut rig = Rig::new(3).await;
