@@ -54,6 +54,7 @@ const AFTER_PARSING: &[(&str, &str)] = &[
     ("command|getkeys", "Invalid number of arguments specified"),
     ("config|rewrite", "without a config file"),
     ("follow", "OUTOFSTEP"),
+    ("follow", "only a second site can discard its data"),
     ("follow", "the steps are damaged"),
     ("ft.", "specified more than once"),
     ("ft.cursor", "Cursor not found"),
