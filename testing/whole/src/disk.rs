@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -33,6 +34,8 @@ pub(crate) struct Disk {
     pub(crate) memory: MemoryDisk,
     /// The number of faults that currently stall the disk.
     pub(crate) stalls: watch::Sender<usize>,
+    /// The milliseconds that other load on the disk adds to each access.
+    pub(crate) extra_millis: Arc<AtomicU64>,
     /// The disk's size limit, or `None` while it is so large that the worker need not look at it.
     pub(crate) capacity: Arc<Mutex<Option<Capacity>>>,
     /// The size limit of a second site's disk in the story `full-site`. It takes the place of `capacity`.
@@ -45,7 +48,7 @@ pub(crate) type ColdRows = Arc<BTreeMap<Place, Ballot>>;
 /// The size limit of a simulated disk. Only cold rows count against it. No client writes those again, so only copies
 /// and repairs can fill the disk, and no client may be refused because of it.
 pub(crate) struct Capacity {
-    total_bytes: u64,
+    pub(crate) total_bytes: u64,
     cold: ColdRows,
     reserve: Reserve,
     /// The least free space, in bytes, that has been measured on the disk since it got its size limit.
@@ -71,6 +74,7 @@ impl Disk {
         Self {
             memory: MemoryDisk::new(format!("{name}-disk")),
             stalls: watch::Sender::new(0),
+            extra_millis: Arc::default(),
             capacity: Arc::default(),
             bulk_limit: Arc::default(),
         }
@@ -194,6 +198,9 @@ struct SlowStore {
 
 impl SlowStore {
     async fn await_disk(&self) -> Result<(), StoreError> {
+        if let millis @ 1.. = self.disk.extra_millis.load(Ordering::Relaxed) {
+            sleep(Duration::from_millis(millis)).await;
+        }
         if *self.disk.stalls.borrow() == 0 {
             return Ok(());
         }

@@ -205,7 +205,7 @@ impl Scenario {
         let (frontend, worker) = (Config::new(Vec::new()), WorkerConfig::new(self.worker_id(0), ""));
         Self {
             frontends: 2,
-            workers: 3,
+            workers: remedy.workers(),
             leavers: 0,
             shards: remedy.shards(),
             // No fault is injected, but this one provides spare machines.

@@ -12,8 +12,8 @@ use tercet_worker::Config as WorkerConfig;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::clients::connection::{Reply, call_owner};
-use crate::clients::health;
 use crate::clients::recovery::retry;
+use crate::clients::{health, http};
 use crate::disk::Disk;
 use crate::run::Run;
 use crate::trace::note;
@@ -42,7 +42,7 @@ pub(super) struct Drill {
     /// The rounds of writes that have been acknowledged, and must be readable at the end.
     pub(super) rounds: Vec<u64>,
     /// The conditions that have been seen, and must have ended at the end.
-    troubles: Vec<Name>,
+    pub(super) troubles: Vec<Name>,
 }
 
 impl Drill {
@@ -69,6 +69,17 @@ impl Drill {
     /// Sends a command until it succeeds, for up to a minute.
     pub(super) async fn insist(&self, command: &str) -> Outcome {
         retry(Instant::now() + MINUTE, || self.command(command)).await
+    }
+
+    /// Sends an operator's order over HTTP until it is accepted.
+    pub(super) async fn order(&self, path: &str) -> Outcome {
+        let attempt = || async {
+            match http::request(FRONTENDS[0], "POST", path).await {
+                Some((200..300, _)) => Ok(()),
+                other => Err(format!("{path} gave {other:?}")),
+            }
+        };
+        retry(Instant::now() + MINUTE, attempt).await
     }
 
     /// Writes a round of small and large values, and repeats each command that fails.
@@ -108,6 +119,18 @@ impl Drill {
             }
             sleep(STATUS_POLL).await;
         }
+    }
+
+    /// Waits until a frontend's status passes a test.
+    pub(super) async fn await_status(&self, what: &str, holds: impl Fn(&Status) -> bool) -> Outcome {
+        let deadline = Instant::now() + MINUTE;
+        while !self.statuses().await.iter().any(&holds) {
+            if Instant::now() > deadline {
+                return Err(format!("waited in vain until {what}, with {:?}", self.conditions().await));
+            }
+            sleep(STATUS_POLL).await;
+        }
+        Ok(())
     }
 
     async fn restart(&self, machine: usize, program: Program) {

@@ -1,9 +1,37 @@
-//! Drills for frontends that are missing, cut off or set up wrongly.
+//! Drills for frontends that are missing, cut off, full or set up wrongly.
 
 use tercet_common::symptom::Name;
 
 use super::drill::{Drill, FRONTENDS, Outcome};
+use crate::clients::connection::Connection;
 use crate::world::Action;
+
+const CLIENTS_MAX: usize = 8;
+
+/// Leaks connections until a client is refused, and returns them.
+pub(super) async fn leak(drill: &mut Drill) -> Result<Vec<Connection>, String> {
+    for frontend in FRONTENDS {
+        drill.restart_frontend(frontend, |config| config.clients_max = CLIENTS_MAX).await;
+    }
+    let mut leaked = Vec::new();
+    for frontend in FRONTENDS.into_iter().cycle().take(4 * CLIENTS_MAX) {
+        if let Some(mut connection) = Connection::open(&drill.run, frontend).await
+            && connection.call("PING").await.is("PONG")
+        {
+            leaked.push(connection);
+        }
+    }
+    drill.await_condition(Name::TooManyClients).await?;
+    Ok(leaked)
+}
+
+/// Sends `remedy` on one of the leaked connections, which their client never closes.
+pub(super) async fn at_client_limit(drill: &mut Drill, remedy: &str) -> Outcome {
+    let mut leaked = leak(drill).await?;
+    let reply = leaked.first_mut().ok_or("no client was let in")?.call(remedy).await;
+    std::mem::forget(leaked);
+    reply.is("OK").then_some(()).ok_or_else(|| format!("`{remedy}` got {reply:?}"))
+}
 
 pub(super) async fn mend_network(drill: &mut Drill) -> Outcome {
     let (run, [frontend, _]) = (drill.run.clone(), FRONTENDS);

@@ -2,6 +2,7 @@
 //! it, and does what the advice says. A minute later that condition must have ended, and clients must be served.
 
 mod data;
+mod disks;
 mod drill;
 mod frontends;
 mod workers;
@@ -21,6 +22,19 @@ pub(crate) enum Remedy {
     StartWorkersForFrontends,
     EmptyDatabase,
     NewName,
+    StartGoneWorker,
+    DrainGoneWorker,
+    StopClone,
+    RepairOneDatabase,
+    ResumeDisks,
+    RelieveDisk,
+    CorrectClock,
+    FinishUpgrade,
+    EnlargeFullDisks,
+    EnlargeBeforeLoss,
+    DeleteBeforeLoss,
+    EnlargeForCopies,
+    DeleteForCopies,
     DeleteKeys,
     RaiseMaxmemory,
     EvictKeys,
@@ -28,6 +42,9 @@ pub(crate) enum Remedy {
     RaiseSearchMemory,
     ReturnIntactCopy,
     ReplaceDamagedKeys,
+    StopLeakingClient,
+    CloseIdleClients,
+    RaiseClientLimit,
     MendNetwork,
     StartFrontend,
     ForgetFrontend,
@@ -36,6 +53,19 @@ pub(crate) enum Remedy {
 }
 
 impl Remedy {
+    /// The number of workers with which the drill begins. A fourth one can take over the share of another.
+    pub(crate) fn workers(self) -> usize {
+        match self {
+            Self::StartGoneWorker
+            | Self::DrainGoneWorker
+            | Self::EnlargeBeforeLoss
+            | Self::DeleteBeforeLoss
+            | Self::EnlargeForCopies
+            | Self::DeleteForCopies => 4,
+            _ => 3,
+        }
+    }
+
     pub(crate) fn shards(self) -> u16 {
         if self == Self::SeparateAddresses { 2 } else { 1 }
     }
@@ -59,6 +89,19 @@ impl Remedy {
             Self::StartWorkersForFrontends => workers::start_for_frontends(drill).boxed(),
             Self::EmptyDatabase => workers::give_empty_database(drill).boxed(),
             Self::NewName => workers::replace_under_new_name(drill).boxed(),
+            Self::StartGoneWorker => workers::start_gone(drill).boxed(),
+            Self::DrainGoneWorker => workers::drain_gone(drill).boxed(),
+            Self::StopClone => workers::stop_clone(drill).boxed(),
+            Self::RepairOneDatabase => workers::repair_one_database(drill).boxed(),
+            Self::ResumeDisks => workers::resume_disks(drill).boxed(),
+            Self::RelieveDisk => workers::relieve_disk(drill).boxed(),
+            Self::CorrectClock => workers::correct_clock(drill).boxed(),
+            Self::FinishUpgrade => workers::finish_upgrade(drill).boxed(),
+            Self::EnlargeFullDisks => disks::enlarge_full(drill).boxed(),
+            Self::EnlargeBeforeLoss => disks::enlarge_before_loss(drill).boxed(),
+            Self::DeleteBeforeLoss => disks::delete_before_loss(drill).boxed(),
+            Self::EnlargeForCopies => disks::enlarge_for_copies(drill).boxed(),
+            Self::DeleteForCopies => disks::delete_for_copies(drill).boxed(),
             Self::DeleteKeys => data::at_maxmemory(drill, "DEL ballast").boxed(),
             Self::RaiseMaxmemory => data::at_maxmemory(drill, "CONFIG SET maxmemory 100mb").boxed(),
             Self::EvictKeys => data::evict(drill).boxed(),
@@ -66,6 +109,9 @@ impl Remedy {
             Self::RaiseSearchMemory => data::raise_search_memory(drill).boxed(),
             Self::ReturnIntactCopy => data::return_intact_copy(drill).boxed(),
             Self::ReplaceDamagedKeys => data::replace_damaged_keys(drill).boxed(),
+            Self::StopLeakingClient => frontends::leak(drill).map(|leaked| leaked.map(drop)).boxed(),
+            Self::CloseIdleClients => frontends::at_client_limit(drill, "CONFIG SET timeout 30").boxed(),
+            Self::RaiseClientLimit => frontends::at_client_limit(drill, "CONFIG SET maxclients 100").boxed(),
             Self::MendNetwork => frontends::mend_network(drill).boxed(),
             Self::StartFrontend => frontends::start(drill).boxed(),
             Self::ForgetFrontend => frontends::forget(drill).boxed(),
