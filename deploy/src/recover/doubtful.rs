@@ -25,8 +25,8 @@ pub(super) const ADVICE: &str = "To bring saved keys back, run `tercet import FI
 /// A value that the recovery drops: `content` with these logged `edits`, and the doubt about dropping it.
 #[derive(Clone)]
 pub(super) struct Dropped {
-    doubt: Doubt,
-    key: Key,
+    pub(super) doubt: Doubt,
+    pub(super) key: Key,
     pub(super) content: Content,
     pub(super) edits: Vec<u8>,
 }

@@ -26,6 +26,8 @@ const KEYS_AT_ONCE: usize = 128;
 /// The redo steps of each key with their log positions, starting at the last step that holds the key's whole value.
 type Steps = BTreeMap<Key, Vec<(Position, Redo)>>;
 
+type Batches = BTreeMap<Slot, Stored>;
+
 /// The changes that make one shard's transaction log safe to replay, and a summary of what the replay will write.
 #[derive(Default)]
 pub(super) struct Amendment {
@@ -83,17 +85,10 @@ pub(super) fn is_discarded(key: &Key, config: &RingConfig) -> bool {
             && !all(config).any(|names| key.as_bytes().starts_with(names.head().as_bytes()))
 }
 
-/// Chooses the version of one of the log's own keys. An unreadable row is dropped and becomes a gap, because a frontend
-/// does not start on a log that does not decode.
-pub(super) async fn choose(survivors: &Survivors, copies: &Copies) -> anyhow::Result<Option<Row>> {
-    let choice = survivors.choose(copies).await?;
-    Ok(choice.row.filter(|_| choice.doubt != Some(Doubt::Unreadable)))
-}
-
 /// Reads a log's tenure and the keys for which it has steps. Returns `None` if the log has no head.
 pub(super) async fn outline(survivors: &Survivors, names: Names) -> anyhow::Result<Option<Outline>> {
     let mut log = Log::new(survivors, names);
-    let stored = log.decode(&[names.head()]).await?.pop().flatten();
+    let stored = log.read(&names.head()).await?;
     let Some(Record::Head(head)) = stored.and_then(|(_, mut stored)| stored.records.pop()) else {
         return Ok(None);
     };
@@ -179,10 +174,10 @@ impl<'a> Log<'a> {
     /// those behind it.
     async fn seal(&mut self) -> anyhow::Result<(Steps, Steps)> {
         let (mut steps, mut cut_off) = (Steps::new(), Steps::new());
-        let (mut bytes, stored) =
-            self.decode(&[self.names.head()]).await?.pop().flatten().unwrap_or_default();
+        let (mut bytes, stored) = self.read(&self.names.head()).await?.unwrap_or_default();
         let head = if let Some(Record::Head(head)) = stored.records.last() { *head } else { Head::default() };
-        let (mut batches, slots_used) = self.batches().await?;
+        let (mut batches, mut taken_as_deleted) = self.batches().await?;
+        let slots_used = batches.keys().map(|slot| slot.index + 1).max().unwrap_or(0);
         let last_tenure = batches.values().map(|batch| batch.position.tenure).fold(head.tenure, u64::max);
         // Only two segments exist at a time, so the batches may show a trimming that the head has missed.
         let last = batches.values().rfind(|batch| batch.position.tenure >= head.tenure);
@@ -213,7 +208,7 @@ impl<'a> Log<'a> {
             };
         }
         // A batch that is taken as deleted is a gap, but its steps are saved like those behind it.
-        batches.extend(self.batches_taken_as_deleted().await?.extract_if(.., is_in_log));
+        batches.extend(taken_as_deleted.extract_if(.., is_in_log));
         // Without a quorum of the log, a batch that is missing between two others may have been acknowledged.
         let may_be_missed = !is_obsolete
             && batches.range(gap..).next().is_some()
@@ -239,41 +234,25 @@ impl<'a> Log<'a> {
         Ok((steps, cut_off))
     }
 
-    /// The batches in all slots, and the index behind the last slot in use.
-    async fn batches(&mut self) -> anyhow::Result<(BTreeMap<Slot, Stored>, u64)> {
-        let mut batches = BTreeMap::new();
-        for parity in 0..2 {
-            for first in (0..).step_by(KEYS_AT_ONCE) {
-                let keys =
-                    Vec::from_iter((first..).take(KEYS_AT_ONCE).map(|index| self.names.slot(parity, index)));
-                let known = batches.len();
-                for (index, found) in (first..).zip(self.decode(&keys).await?) {
-                    batches.extend(found.map(|(_, batch)| (Slot { segment: batch.segment, index }, batch)));
-                }
-                if batches.len() == known {
-                    break;
-                }
-            }
-        }
-        let slots_used = batches.keys().map(|slot| slot.index + 1).max().unwrap_or(0);
-        Ok((batches, slots_used))
-    }
-
-    /// The batches that some disk has, and that count as deleted only because one later disk lacks them.
-    async fn batches_taken_as_deleted(&self) -> anyhow::Result<BTreeMap<Slot, Stored>> {
-        let (survivors, mut batches) = (self.survivors, BTreeMap::new());
+    /// Reads all slots. Returns the batches that stay, and those that count as deleted only because one later disk lacks
+    /// them.
+    async fn batches(&mut self) -> anyhow::Result<(Batches, Batches)> {
+        let (survivors, mut batches, mut taken_as_deleted) = (self.survivors, Batches::new(), Batches::new());
         for parity in 0..2 {
             for first in (0..).step_by(KEYS_AT_ONCE) {
                 let keys =
                     Vec::from_iter((first..).take(KEYS_AT_ONCE).map(|index| self.names.slot(parity, index)));
                 let all = Copies::read(&survivors.disks, &keys).await?;
                 for (index, copies) in (first..).zip(&all) {
-                    if survivors.choose(copies).await?.doubt == Some(Doubt::TakenAsDeleted)
+                    let choice = self.choose(copies).await?;
+                    if let Some((_, batch)) = self.decode(&self.names.slot(parity, index), &choice).await? {
+                        batches.insert(Slot { segment: batch.segment, index }, batch);
+                    } else if choice.doubt == Some(Doubt::TakenAsDeleted)
                         && let Some(row) = copies.versions().first()
                         && let Some(bytes) = values::bytes(&survivors.disks, &row.key, &row.content).await?
                         && let Ok(batch) = record::decode(&bytes)
                     {
-                        batches.insert(Slot { segment: batch.segment, index }, batch);
+                        taken_as_deleted.insert(Slot { segment: batch.segment, index }, batch);
                     }
                 }
                 if all.iter().all(|copies| copies.versions().is_empty()) {
@@ -281,7 +260,7 @@ impl<'a> Log<'a> {
                 }
             }
         }
-        Ok(batches)
+        Ok((batches, taken_as_deleted))
     }
 
     /// The records of a batch with those of its overflow rows. `None` if one of these is lost.
@@ -292,7 +271,7 @@ impl<'a> Log<'a> {
                 records.push(record.clone());
                 continue;
             };
-            let Some((_, part)) = self.decode(std::slice::from_ref(name)).await?.pop().flatten() else {
+            let Some((_, part)) = self.read(name).await? else {
                 let doubt = (Doubt::LogIncomplete, name.clone());
                 if !self.amendment.doubts.contains(&doubt) {
                     self.amendment.doubts.push(doubt);
@@ -304,28 +283,33 @@ impl<'a> Log<'a> {
         Ok(Some(records))
     }
 
-    /// Reads keys that belong to the log, and returns the bytes and decoded records of each, or `None` where it is
-    /// absent or unreadable. Damage is noted as a doubt.
-    async fn decode(&mut self, keys: &[Key]) -> anyhow::Result<Vec<Option<(Vec<u8>, Stored)>>> {
-        let mut found = Vec::new();
-        for (key, copies) in keys.iter().zip(Copies::read(&self.survivors.disks, keys).await?) {
-            let choice = self.choose(&copies).await?;
-            if matches!(choice.doubt, Some(Doubt::Unreadable | Doubt::OlderVersion)) {
-                self.amendment.doubts.push((Doubt::LogIncomplete, key.clone()));
-            }
-            let bytes = match choice
-                .row
-                .filter(|row| row.content != Content::Tombstone && !row.content.is_quarantined())
-            {
-                Some(row) => values::bytes(&self.survivors.disks, &row.key, &row.content).await?,
-                None => None,
-            };
-            let stored = bytes.as_deref().map(record::decode).transpose();
-            let stored = stored
-                .map_err(|_| anyhow::anyhow!("{key:?} of the transaction log is from a newer release"))?;
-            found.push(bytes.zip(stored));
+    /// Reads one of the log's own keys, and [decodes](Self::decode) it.
+    async fn read(&mut self, key: &Key) -> anyhow::Result<Option<(Vec<u8>, Stored)>> {
+        let choice = self.version(key).await?;
+        self.decode(key, &choice).await
+    }
+
+    async fn version(&self, key: &Key) -> anyhow::Result<Choice> {
+        let copies = Copies::read(&self.survivors.disks, std::slice::from_ref(key)).await?;
+        self.choose(&copies[0]).await
+    }
+
+    /// Returns the bytes and the decoded records of one of the log's own keys, or `None` if it is absent or unreadable.
+    /// Damage is noted as a doubt.
+    async fn decode(&mut self, key: &Key, choice: &Choice) -> anyhow::Result<Option<(Vec<u8>, Stored)>> {
+        if matches!(choice.doubt, Some(Doubt::Unreadable | Doubt::OlderVersion)) {
+            self.amendment.doubts.push((Doubt::LogIncomplete, key.clone()));
         }
-        Ok(found)
+        let bytes = match &choice.row {
+            Some(Row { content, .. }) if *content != Content::Tombstone && !content.is_quarantined() => {
+                values::bytes(&self.survivors.disks, key, content).await?
+            }
+            _ => None,
+        };
+        let stored = bytes.as_deref().map(record::decode).transpose();
+        let stored =
+            stored.map_err(|_| anyhow::anyhow!("{key:?} of the transaction log is from a newer release"))?;
+        Ok(bytes.zip(stored))
     }
 
     /// Whether a key's state is known only to disks that are more recent than the log's replicas, so that the log's
@@ -422,9 +406,7 @@ impl<'a> Log<'a> {
     }
 
     async fn overflow_row(&self, name: &Key) -> anyhow::Result<Option<Content>> {
-        let copies = Copies::read(&self.survivors.disks, std::slice::from_ref(name)).await?;
-        let Choice { row, doubt } = self.choose(&copies[0]).await?;
-        let row = row.filter(|_| doubt != Some(Doubt::Unreadable));
+        let row = self.version(name).await?.readable();
         let Some(row) = row.filter(|row| row.content != Content::Tombstone) else { return Ok(None) };
         Ok(values::bytes(&self.survivors.disks, &row.key, &row.content)
             .await?
@@ -445,10 +427,13 @@ fn voiding(steps: &[(Position, Redo)]) -> Vec<u8> {
 fn add_steps(all: &mut Steps, records: Vec<Record>, position: Position) {
     for record in records {
         let Record::Step { key, redo, origin } = record else { continue };
-        let (steps, position) = (all.entry(key).or_default(), origin.unwrap_or(position));
-        // A step that was carried over is followed by all later ones once more.
-        let is_edit = matches!(redo, Redo::Edit { .. });
-        steps.truncate(if is_edit { steps.partition_point(|step| step.0 <= position) } else { 0 });
-        steps.push((position, redo));
+        add_step(all.entry(key).or_default(), (origin.unwrap_or(position), redo));
     }
+}
+
+fn add_step(steps: &mut Vec<(Position, Redo)>, (position, redo): (Position, Redo)) {
+    // A step that was carried over is followed by all later ones once more.
+    let is_edit = matches!(redo, Redo::Edit { .. });
+    steps.truncate(if is_edit { steps.partition_point(|step| step.0 <= position) } else { 0 });
+    steps.push((position, redo));
 }

@@ -55,7 +55,7 @@ impl<'a> Walk<'a> {
             let choice = match &copies.key {
                 Some(key) if log::is_discarded(key, &self.survivors.new) => Choice::default(),
                 Some(key) if log::is_part_of_log(key) => {
-                    Choice { row: log::choose(self.survivors, &copies).await?, doubt: None }
+                    Choice { row: self.survivors.choose(&copies).await?.readable(), doubt: None }
                 }
                 _ => self.survivors.choose(&copies).await?,
             };

@@ -66,6 +66,12 @@ pub(super) struct Choice {
 }
 
 impl Choice {
+    /// The version that stays, if it is complete. For the log's own keys an unreadable row is dropped and becomes a gap,
+    /// because a frontend does not start on a log that does not decode.
+    pub(super) fn readable(self) -> Option<Row> {
+        self.row.filter(|_| self.doubt != Some(Doubt::Unreadable))
+    }
+
     /// The version that stays, if it is a key that clients can see.
     pub(super) fn client_key(&self) -> Option<&Row> {
         self.row.as_ref().filter(|row| is_client_key(row))
@@ -78,10 +84,11 @@ pub(super) fn is_client_key(row: &Row) -> bool {
 
 /// Whether a key stays if its deletion is in doubt. That holds for the cluster's own data, such as users and functions,
 /// which no import could bring back. The log's records and receipts are deleted all the time, and would do harm.
+/// An overflow row stays, since it may be the only copy of a logged value, and the next frontend deletes it.
 fn stays_in_doubt(key: &Key) -> bool {
     let is_transient =
         log::is_part_of_log(key) || is_exit_marker(key) || key.database() == Database::RECEIPTS;
-    key.database().is_hidden() && !is_transient
+    key.database() == Database::OVERFLOW_ROWS || key.database().is_hidden() && !is_transient
 }
 
 impl Copies {

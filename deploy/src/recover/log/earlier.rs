@@ -4,13 +4,15 @@
 //! the trimmed log and yet have missed a step's put, which the earlier disks had not got either. The acknowledged write
 //! is then only in their log, which the later one replaces.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use tercet_common::{Content, Key};
 use tercet_core::transactions::names::exit_marker;
 use tercet_core::transactions::record::{Position, Redo};
 
-use super::{KEYS_AT_ONCE, Log, Steps};
+use super::{KEYS_AT_ONCE, Log, Steps, add_step};
+use crate::recover::doubtful::Dropped;
 use crate::recover::report::Doubt;
 use crate::recover::versions::{Copies, Held};
 
@@ -19,15 +21,19 @@ impl Log<'_> {
     /// stays.
     pub(super) async fn rescue_earlier_steps(&mut self, newest: [&Steps; 2]) -> anyhow::Result<()> {
         let survivors = self.survivors;
-        let outdated =
-            survivors.replicas(self.names.partition()).filter(|(_, disk)| survivors.is_outdated(disk));
-        let outdated = Vec::from_iter(outdated.map(|(index, _)| index));
-        // One of these disks may in turn have trimmed steps that only another one has.
+        let partition = self.names.partition();
+        let outdated = survivors.replicas(partition).filter(|(_, disk)| survivors.is_outdated(disk));
+        let mut outdated = Vec::from_iter(outdated.map(|(index, _)| index));
+        // One of these disks may in turn have trimmed steps that only another one has. The latest steps of a key count.
+        outdated.sort_by_key(|index| Reverse(survivors.disks[*index].reached(partition).highest));
         let alone = outdated.chunks(1).filter(|_| outdated.len() > 1);
         let mut seen = BTreeSet::new();
         for disks in [&outdated[..]].into_iter().chain(alone).filter(|disks| !disks.is_empty()) {
             let mut earlier = Log { only: Some(disks), ..Log::new(survivors, self.names) };
-            let (mut steps, _) = earlier.seal().await?;
+            let (mut steps, cut_off) = earlier.seal().await?;
+            for (key, cut) in &cut_off {
+                cut.iter().for_each(|step| add_step(steps.entry(key.clone()).or_default(), step.clone()));
+            }
             steps.retain(|key, steps| {
                 if let Some((first, redo)) = newest.iter().find_map(|newest| newest.get(key)?.first()) {
                     steps.retain(|(position, _)| position < first && matches!(redo, Redo::Edit { .. }));
@@ -40,7 +46,8 @@ impl Log<'_> {
                     Copies::read(&survivors.disks, &Vec::from_iter(keys.iter().map(exit_marker))).await?;
                 let all = Copies::read(&survivors.disks, keys).await?;
                 for ((key, copies), marker) in keys.iter().zip(all).zip(markers) {
-                    self.rescue(&earlier, key, &steps[key], &copies, !marker.versions().is_empty()).await?;
+                    let may_be_void = !marker.versions().is_empty() || cut_off.contains_key(key);
+                    self.rescue(&earlier, key, &steps[key], &copies, may_be_void).await?;
                 }
             }
         }
@@ -48,34 +55,57 @@ impl Log<'_> {
     }
 
     /// Stores the value that a key's steps in the `earlier` log give it, if the disks show that nothing was written
-    /// since. If they leave that open, the value is only saved.
+    /// since. If they leave that open, or if the steps `may_be_void`, the value is only saved.
     async fn rescue(
         &mut self,
         earlier: &Log<'_>,
         key: &Key,
         steps: &[(Position, Redo)],
         copies: &Copies,
-        has_exit_marker: bool,
+        may_be_void: bool,
     ) -> anyhow::Result<()> {
         let (survivors, disks) = (self.survivors, earlier.only.unwrap_or_default());
         let stored = survivors.choose(copies).await?.row;
         let is_later = Vec::from_iter((0..survivors.disks.len()).map(|index| !disks.contains(&index)));
         let is_overtaken = self.is_overtaken(copies, stored.as_ref(), &is_later);
         let content = stored.as_ref().map_or(Content::Tombstone, |row| row.content.clone());
-        let result = earlier.result(Doubt::OnlyInEarlierLog, key, steps, content.clone()).await?;
-        let is_applied = result.as_ref().is_some_and(|it| it.edits.is_empty() && it.content == content);
-        if is_applied || is_overtaken && stored.is_some() {
+        // Edits may rest on a version that is taken as deleted.
+        let base = stored
+            .clone()
+            .or(earlier.choose(copies).await?.row)
+            .map_or(Content::Tombstone, |row| row.content);
+        let mut result = earlier.result(Doubt::OnlyInEarlierLog, key, steps, base).await?;
+        if result.as_ref().is_some_and(|it| it.edits.is_empty() && it.content == content) {
             return Ok(());
+        }
+        // A version that the earlier disks lack is probably newer than the steps, but they may also have missed an older
+        // one. If they are no replicas of the key, their lack of it says nothing.
+        let has_replica = survivors.replicas(key.partition()).any(|(index, _)| disks.contains(&index));
+        if is_overtaken && stored.is_some() && has_replica {
+            let doubt = Doubt::NewerThanLog;
+            // Edits alone give no value, since the stored version probably has them already.
+            let result = result.filter(|_| !matches!(steps, [(_, Redo::Edit { .. }), ..]));
+            self.amendment.dropped.extend(result.map(|result| Dropped { doubt, ..result }));
+            self.amendment.doubts.push((doubt, key.clone()));
+            return Ok(());
+        }
+        // The log that stays may go on with edits, which an import of the saved value must not undo.
+        let later_edits = self.amendment.replayed.get(key).cloned().flatten().unwrap_or_default();
+        if let Some(result) = result.as_mut().filter(|_| !later_edits.is_empty()) {
+            let edits = [&result.edits[..], &later_edits[..]].concat();
+            if survivors.is_readable(key, &result.content, &edits).await? {
+                result.edits = edits;
+            }
         }
         // A single disk may have been catching up, with an old log beside new keys.
         let ballot = |index: &usize| Held::ballot(&copies.held[*index]);
         let is_unchanged = disks.len() >= survivors.quorum(self.names.partition())
             && disks.iter().all(|index| ballot(index) == stored.as_ref().map(|row| row.ballot))
             && !is_overtaken
-            && !has_exit_marker;
+            && !may_be_void;
         if let [(_, Redo::Put(value))] = steps
             && is_unchanged
-            && survivors.is_readable(key, value, &[]).await?
+            && survivors.is_readable(key, value, &later_edits).await?
         {
             self.amendment.rows.push(survivors.new_row(key.clone(), value.clone()));
             self.amendment.replayed_databases.insert(key.database());

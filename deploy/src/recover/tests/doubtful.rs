@@ -118,14 +118,19 @@ async fn trimmed_at_a_later_disk() -> Rig {
     rig.put(&[2], key("put"), 5, text("logged")).await;
     rig.put(&[2], key("rewritten"), 6, text("later")).await;
     rig.collect(&[2], "collected", 7).await;
+    trim(&rig, 2).await;
+    rig
+}
+
+/// Trims the first segment of the log on one disk, and lets that disk prove that all others are outdated.
+async fn trim(rig: &Rig, later: usize) {
     let head = v1::LogHead { tenure: TENURE, first_segment: 1, ..Default::default() };
     let log = v1::TransactionLog { steps: vec![step("", Action::Head(head))], ..Default::default() };
-    rig.put(&[2], LOG.head(), 9, Content::string(log.encode_to_vec(), None)).await;
+    rig.put(&[later], LOG.head(), 9, Content::string(log.encode_to_vec(), None)).await;
     let mark =
         |nth| HighWaterMark { worker: id(nth), uuid: format!("u{nth}"), boot_generation: 1, journal_seq: 99 };
-    let progress = PeerProgress { witnesses: vec![mark(0), mark(1)], positions: Vec::new() };
-    rig.disk(2).await.store.remember(progress).await.unwrap();
-    rig
+    let witnesses = rig.disks.keys().copied().filter(|nth| *nth != later).map(mark).collect();
+    rig.disk(later).await.store.remember(PeerProgress { witnesses, positions: Vec::new() }).await.unwrap();
 }
 
 #[tokio::test]
@@ -145,6 +150,46 @@ async fn writes_that_only_the_log_of_one_earlier_disk_has_are_saved() {
     let names = Vec::from_iter(saved[&Doubt::OnlyInEarlierLog].iter().map(|saved| &saved.key[..]));
     assert_eq!(names, [&b"collected"[..], b"missed", b"old"]);
     assert_eq!(rig.get(&key("old")), Some(text("v")));
+}
+
+#[tokio::test]
+async fn writes_behind_a_gap_in_the_log_of_an_earlier_disk_are_saved() {
+    let mut rig = Rig::new(3).await.only(&[0, 2]);
+    rig.put_head(&[0, 2], 0).await;
+    rig.put_batch(&[0], 1, vec![set("behind")]).await;
+    trim(&rig, 2).await;
+    let saved = recover_and_read(&mut rig).await;
+    assert_eq!(strings(&saved[&Doubt::OnlyInEarlierLog]), [(&b"behind"[..], "logged".into())]);
+}
+
+#[tokio::test]
+async fn a_write_in_an_earlier_log_is_saved_although_only_the_later_disk_has_the_keys_old_value() {
+    let rig = Rig::new(4).await;
+    let [earlier, later, _] = rig.replicas(LOG.partition())[..] else { panic!("the log has three replicas") };
+    let elsewhere = rig.tag(|replicas| !replicas.contains(&earlier));
+    let missed = rig.tag(|replicas| replicas.contains(&earlier) && replicas.contains(&later));
+    let mut rig = rig.only(&[earlier, later]);
+    for name in [&elsewhere, &missed] {
+        rig.put(&[later], key(name), 1, text("old")).await;
+    }
+    rig.put_head(&[earlier, later], 0).await;
+    rig.put_batch(&[earlier], 0, vec![set(&elsewhere), set(&missed)]).await;
+    trim(&rig, later).await;
+    let saved = recover_and_read(&mut rig).await;
+    assert_eq!(strings(&saved[&Doubt::OnlyInEarlierLog]), [(elsewhere.as_bytes(), "logged".into())]);
+    assert_eq!(strings(&saved[&Doubt::NewerThanLog]), [(missed.as_bytes(), "logged".into())]);
+}
+
+/// Disk 2 was too full for the repair of the overflow row, and has collected tombstones all the same.
+#[tokio::test]
+async fn a_large_logged_value_is_replayed_although_a_later_disk_lacks_its_overflow_row() {
+    let (mut rig, name) = (Rig::new(3).await, key("{t}row").within(Database::OVERFLOW_ROWS));
+    rig.put_head(ALL, 0).await;
+    rig.put(&[0, 1], name.clone(), 1, text("large")).await;
+    rig.put_batch(ALL, 0, vec![step("k", Action::OverflowRow(name.bytes()))]).await;
+    rig.collect(&[2], "t", 5).await;
+    rig.finish().await;
+    assert_eq!((rig.is_void("k"), rig.get(&name)), (false, Some(text("large"))));
 }
 
 #[tokio::test]
