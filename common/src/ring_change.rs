@@ -145,6 +145,9 @@ pub enum Wait {
     Unreachable { worker: WorkerId },
     #[error("partitions cannot move, because {0}")]
     NoRoom(Shortfall),
+    /// No worker is missing or waits to come or go, so only the balance of the shares suffers.
+    #[error("the shares stay uneven, because {0}")]
+    Uneven(Shortfall),
     #[error("the wanted ring cannot be built: {0}")]
     Ring(String),
 }
@@ -517,7 +520,8 @@ impl Planner {
         drop_idle_members(&mut next, &states);
         if partitions == 0 && next.members == config.members {
             let unreachable = out_of_reach.map(|worker| Wait::Unreachable { worker });
-            return budget.shortfall.map(Wait::NoRoom).or(unreachable).map_or(Ok(None), Err);
+            let wait = if what == ChangeKind::Tidy { Wait::Uneven } else { Wait::NoRoom };
+            return budget.shortfall.map(wait).or(unreachable).map_or(Ok(None), Err);
         }
         sort_members(&mut next);
         Ok(Some(Change { next, what, partitions }))

@@ -80,7 +80,10 @@ fn workers_with_room_take_their_part_and_stand_in_for_one_without() {
         rig.run();
         assert!(rig.held("w1") == of_w1 && rig.held("w4") < of_w4);
         assert_eq!(rig.held("w4") == 0, is_replaced);
-        assert!(matches!(rig.waits(), Wait::NoRoom(shortfall) if shortfall.worker == id("w1")));
+        assert!(matches!(
+            (is_replaced, rig.waits()),
+            (false, Wait::NoRoom(shortfall)) | (true, Wait::Uneven(shortfall)) if shortfall.worker == id("w1")
+        ));
     }
 }
 
