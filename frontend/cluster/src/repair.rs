@@ -220,13 +220,13 @@ impl RepairQueue {
         self.0.read().get(worker).is_none_or(|queue| queue.backlog.lock().is_behind(partition))
     }
 
-    /// Records that delta syncs have covered all the writes that `covered` counts, and those of earlier frontends. It has
-    /// no effect if the worker has missed further ones since.
-    pub fn synced(&self, worker: usize, covered: Standing) {
+    /// Records that delta syncs have covered all the writes that `covered` counts, and those of earlier frontends, except
+    /// in the partitions that they have left out. It has no effect if the worker has missed further writes since.
+    pub fn synced(&self, worker: usize, covered: Standing, is_left_out: impl Fn(PartitionId) -> bool) {
         let queues = self.0.read();
         let Some(mut backlog) = queues.get(worker).map(|queue| queue.backlog.lock()) else { return };
         if (backlog.forgotten, backlog.unrepaired) == (covered.forgotten, covered.unrepaired) {
-            backlog.unnamed.get_or_insert_default().clear();
+            backlog.unnamed.get_or_insert_with(|| PartitionId::all().collect()).retain(|id| is_left_out(*id));
         }
     }
 
@@ -353,10 +353,10 @@ mod tests {
         let (queue, of_key) = (queue(), Key::new(Database::ZERO, "a").unwrap().partition());
         let behind = || Vec::from_iter(PartitionId::all().filter(|id| queue.is_behind(0, *id)));
         assert_eq!(behind().len(), PartitionId::all().count(), "earlier frontends' misses are unknown");
-        queue.synced(0, queue.standing(0));
+        queue.synced(0, queue.standing(0), |_| false);
         assert_eq!(behind(), []);
         queue.add(vec![missed("{a}1"), missed("{a}2"), missed("{a}1")]);
-        queue.synced(0, queue.standing(0));
+        queue.synced(0, queue.standing(0), |_| false);
         assert_eq!(behind(), [of_key]);
         queue.take(0);
         assert_eq!(behind(), [of_key], "the keys are being read");
@@ -373,13 +373,20 @@ mod tests {
         for miss in [Missed::Unrepaired(partition), Missed::UncertainFlush(partition)] {
             let queue = queue();
             let before = queue.standing(0);
-            queue.synced(0, before);
+            queue.synced(0, before, |_| false);
             queue.add(vec![(0, miss)]);
-            queue.synced(0, before);
+            queue.synced(0, before, |_| false);
             assert!(queue.is_behind(0, partition) && !queue.is_behind(0, PartitionId::MIN));
-            queue.synced(0, queue.standing(0));
+            queue.synced(0, queue.standing(0), |_| false);
             assert!(!queue.is_behind(0, partition));
         }
+    }
+
+    #[test]
+    fn a_worker_stays_behind_only_in_the_partitions_that_its_sync_has_left_out() {
+        let queue = queue();
+        queue.synced(0, queue.standing(0), |id| id == PartitionId::MAX);
+        assert!(queue.is_behind(0, PartitionId::MAX) && !queue.is_behind(0, PartitionId::MIN));
     }
 
     #[test]

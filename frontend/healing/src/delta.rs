@@ -51,8 +51,10 @@ pub struct DeltaJob {
     /// The partitions to sync. A position in a journal covers all partitions, so the positions
     /// advance only if these are all of them, and never for one shard among several.
     pub partitions: Partitions,
+    /// The partitions that are skipped, because one of their replicas is away. No position advances unless this is empty.
+    pub left_out: BTreeSet<PartitionId>,
     pub targets: Vec<WorkerIx>,
-    /// All workers that share a partition with a target. Targets may be among them.
+    /// All workers that share a synced partition with a target. Targets may be among them.
     pub peers: Vec<Peer>,
 }
 
@@ -81,6 +83,7 @@ pub async fn delta<P: Peers>(peers: &P, job: &DeltaJob, done: &mut Delta) -> Res
     }
     let mut journals: Vec<_> = job.peers.iter().filter_map(|peer| Journal::new(peer, &notes)).collect();
     let mut sync = Sync { peers, job, whole: BTreeSet::new(), done };
+    let covers_all = job.partitions == Partitions::ALL && job.left_out.is_empty();
     let mut outcome = Ok(());
     while !journals.is_empty() {
         let (mut gathered, mut read) = (Gathered::new(), Vec::new());
@@ -97,7 +100,7 @@ pub async fn delta<P: Peers>(peers: &P, job: &DeltaJob, done: &mut Delta) -> Res
                 journal.upto = Some(journal.peer.journal_seq);
             }
             // The next sync has to find the rows again that a replica had no room for.
-            if job.partitions == Partitions::ALL && sync.done.compared.out_of_room.is_empty() {
+            if covers_all && sync.done.compared.out_of_room.is_empty() {
                 journal.remember(peers).await?;
             }
             journals.extend((end == End::Full).then_some(journal));
@@ -237,7 +240,7 @@ impl<P: Peers> Sync<'_, P> {
     /// Returns a partition's replicas if the job covers the partition and a target is among them. A
     /// partition in a ring change yields `None`, and is noted for a later comparison.
     fn group(&mut self, partition: PartitionId) -> Option<Stable> {
-        if !self.job.partitions.has(partition) {
+        if !self.job.partitions.has(partition) || self.job.left_out.contains(&partition) {
             return None;
         }
         let group = self.peers.stable(partition);

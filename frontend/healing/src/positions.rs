@@ -13,12 +13,13 @@
 //! target can be asked. That is far cheaper than reading journals, which name millions of keys
 //! under load. A delta sync reads them only for what the queue cannot know: writes that earlier
 //! frontends had under way, puts with an unknown outcome, and keys that the queue had no room for.
-//! It waits until all of these are in the journals, and reads those of the peers that can be asked.
-//! A peer that comes back later is compared as a whole, at low priority (see [`super::absences`]).
+//! It waits until all of these are in the journals. It leaves out the partitions that have an absent
+//! replica, and is repeated once any of those can be compared.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use tercet_common::PartitionId;
 use tercet_common::sync::Position;
 use tercet_core::WorkerIx;
 
@@ -56,12 +57,21 @@ struct Target {
     awaits_room: bool,
     /// Whether this worker itself has refused rows of its last sync for lack of disk space.
     is_full: bool,
+    /// The partitions that this worker's last sync has left out. Its positions stand still while there are any.
+    left_out: BTreeSet<PartitionId>,
     /// The journal seqs that wait to be confirmed as this worker's positions, each with the time
     /// when it was seen, by the peer's uuid.
     seen: BTreeMap<String, VecDeque<(u64, Duration)>>,
     /// The confirmed positions that have not been handed out for this worker to store yet, by the
     /// peer's uuid.
     confirmed: BTreeMap<String, u64>,
+}
+
+impl Target {
+    /// Whether delta syncs have covered all that the worker may have missed unknown to the repair queue.
+    fn is_synced(&self) -> bool {
+        self.due.is_none() && self.left_out.is_empty()
+    }
 }
 
 /// Tracks how far each worker is known to have the writes in its peers' journals, and when it needs
@@ -94,7 +104,7 @@ impl Positions {
     pub fn observe(&mut self, peer: WorkerIx, uuid: &str, seq: u64, now: Duration) {
         let put_life = self.put_life;
         for (_, target) in self.targets.iter_mut().filter(|(worker, _)| **worker != peer) {
-            if target.due.is_some() {
+            if !target.is_synced() {
                 continue;
             }
             let seen = target.seen.entry(uuid.to_owned()).or_default();
@@ -143,7 +153,7 @@ impl Positions {
     /// Returns whether `target` is known to lack no write: its repair queue is done, and it needs
     /// no delta sync.
     pub fn is_whole(&self, target: WorkerIx) -> bool {
-        self.targets.get(&target).is_some_and(|target| target.whole.is_some() && target.due.is_none())
+        self.targets.get(&target).is_some_and(|target| target.whole.is_some() && target.is_synced())
     }
 
     /// Whether a delta sync of the target should begin now.
@@ -165,6 +175,25 @@ impl Positions {
     pub fn ran_out_of_room(&mut self, target: WorkerIx, began: Duration, is_full: bool) {
         if let Some(target) = self.targets.get_mut(&target) {
             (target.awaits_room, target.is_full) = (began >= target.shown, is_full);
+        }
+    }
+
+    /// Records which partitions the delta sync of `target` that has just ended has left out.
+    pub fn left_out(&mut self, target: WorkerIx, partitions: &BTreeSet<PartitionId>) {
+        if let Some(target) = self.targets.get_mut(&target) {
+            target.left_out.clone_from(partitions);
+        }
+    }
+
+    /// Whether the last delta sync of `target` has left the partition out.
+    pub fn is_left_out(&self, target: WorkerIx, partition: PartitionId) -> bool {
+        self.targets.get(&target).is_some_and(|target| target.left_out.contains(&partition))
+    }
+
+    /// Schedules a delta sync of each worker whose last one has left out a partition that is no longer `out_of_reach`.
+    pub fn resume(&mut self, out_of_reach: &BTreeSet<PartitionId>, now: Duration) {
+        for target in self.targets.values_mut().filter(|target| !target.left_out.is_subset(out_of_reach)) {
+            target.due.get_or_insert(now);
         }
     }
 
@@ -288,6 +317,20 @@ mod tests {
         positions.synced(1, at(25));
         positions.repairs(1, unknown, at(26));
         assert!(!positions.is_due(1, at(40)), "it is told once");
+    }
+
+    #[test]
+    fn a_sync_that_has_left_partitions_out_is_repeated_once_one_is_in_reach() {
+        let (mut positions, away) = (positions(), BTreeSet::from([PartitionId::MIN, PartitionId::MAX]));
+        positions.lost_track(1, at(20));
+        positions.synced(1, at(21));
+        positions.left_out(1, &away);
+        (22..30).for_each(|second| look(&mut positions, second, 100, DONE));
+        positions.resume(&away, at(30));
+        assert!(!positions.awaits_sync(1) && !positions.is_due(1, at(30)));
+        assert!(!positions.is_whole(1) && confirmed(&mut positions).is_empty());
+        positions.resume(&[PartitionId::MAX].into(), at(31));
+        assert!(positions.is_due(1, at(31)) && positions.is_left_out(1, PartitionId::MIN));
     }
 
     #[test]

@@ -112,6 +112,7 @@ impl World {
         };
         DeltaJob {
             partitions: self.frontends[frontend].partitions(),
+            left_out: [].into(),
             targets,
             peers: group.replicas.iter().map(peer).collect(),
         }

@@ -27,6 +27,7 @@ fn job(world: &World) -> DeltaJob {
     };
     DeltaJob {
         partitions: tercet_common::Partitions::ALL,
+        left_out: [].into(),
         targets: vec![TARGET],
         peers: vec![peer(0), peer(1), peer(TARGET)],
     }
@@ -218,4 +219,19 @@ fn positions_do_not_pass_rows_that_the_target_had_no_room_for() {
     world.0.lock().workers[usize::from(TARGET)].is_full = false;
     let (done, outcome) = synced(&world);
     assert_eq!((done.compared.replicated, outcome), (10, Ok(())));
+}
+
+#[test]
+fn a_partition_that_is_left_out_fails_no_sync_and_is_found_by_the_next() {
+    let (world, _) = world();
+    in_step(&world);
+    (0..10).for_each(|n| put(&world, n, &[0, 1]));
+    world.0.lock().workers[0].down = true;
+    let mut partial = DeltaJob { left_out: [partition()].into(), ..job(&world) };
+    partial.peers.remove(0);
+    assert_eq!(run(delta(&world, &partial, &mut Delta::default())), Ok(()));
+    assert_eq!(positions(&world), [0, 0]);
+    world.0.lock().workers[0].down = false;
+    assert_eq!(synced(&world).1, Ok(()));
+    assert_equal(&world);
 }

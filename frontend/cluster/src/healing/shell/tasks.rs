@@ -91,8 +91,8 @@ enum Found {
     Compare(Compared),
     Collect(Collected),
     Scrub(Scrubbed),
-    /// The task was a delta sync for these target workers, with this result.
-    Delta(Vec<WorkerIx>, Delta),
+    /// The task was this delta sync, with this result.
+    Delta(DeltaJob, Delta),
     /// The task has no result, because the ring changed before it could begin or because it panicked.
     Nothing,
 }
@@ -191,6 +191,7 @@ impl Tasks {
             // This frontend cannot know which writes of earlier frontends were missed.
             self.workers.iter().for_each(|worker| self.positions.lost_track(*worker, now));
         }
+        self.positions.resume(&self.out_of_reach(), now);
         let seen = self.seen(members);
         if self.owned_all && self.cluster.leads() {
             for (worker, seen) in &seen {
@@ -224,7 +225,7 @@ impl Tasks {
                     && present.is_some()
                     && !self.positions.awaits_sync(worker)
                 {
-                    queue.synced(usize::from(worker), repairs);
+                    queue.synced(usize::from(worker), repairs, |id| self.positions.is_left_out(worker, id));
                 }
             }
             if present.is_some() && self.positions.is_due(worker, now) {
@@ -321,6 +322,12 @@ impl Tasks {
         }
     }
 
+    /// The partitions that cannot be compared, because one of their replicas is away.
+    fn out_of_reach(&self) -> BTreeSet<PartitionId> {
+        let away = self.workers.iter().filter(|worker| !self.cluster.is_available(**worker));
+        away.flat_map(|worker| self.schedule.partitions_of(*worker)).collect()
+    }
+
     /// The last heartbeat of each member.
     fn seen<'a>(&self, members: &'a MembersView) -> BTreeMap<WorkerIx, &'a Seen> {
         let seen = members.workers.iter().filter_map(|worker| Some((&worker.id, worker.seen.as_ref()?)));
@@ -360,8 +367,9 @@ impl Tasks {
                 Work::Delta => {
                     let is_due = |worker: &WorkerIx| self.positions.is_due(*worker, now);
                     let targets: Vec<WorkerIx> = usable.iter().copied().filter(is_due).collect();
-                    let partitions = self.cluster.partitions;
-                    let groups = partitions.iter().filter_map(|id| self.cluster.group(id));
+                    let (partitions, left_out) = (self.cluster.partitions, self.out_of_reach());
+                    let in_reach = partitions.iter().filter(|id| !left_out.contains(id));
+                    let groups = in_reach.filter_map(|id| self.cluster.group(id));
                     let shared = groups.filter(|group| targets.iter().any(|target| group.contains(*target)));
                     let sharers: BTreeSet<WorkerIx> = shared.flat_map(|group| group.everyone()).collect();
                     let members = members();
@@ -371,7 +379,7 @@ impl Tasks {
                         uuid: seen.identity.uuid.clone(),
                         journal_seq: seen.journal_seq,
                     };
-                    let job = DeltaJob { partitions, targets, peers: seen.map(peer).collect() };
+                    let job = DeltaJob { partitions, left_out, targets, peers: seen.map(peer).collect() };
                     let run = run_delta(cluster, instruments, task.clone(), job);
                     self.run(task, run);
                 }
@@ -457,9 +465,12 @@ impl Tasks {
             (_, Work::Collect { partition }) => {
                 self.cluster.healing.tombstones.lock().add_nameless(partition)
             }
-            (Found::Delta(targets, delta), _) => {
+            (Found::Delta(DeltaJob { targets, left_out, .. }, delta), _) => {
                 self.cluster.healing.suspects.lock().extend(&delta.later);
                 delta.later.iter().for_each(|partition| self.schedule.touched(*partition, now));
+                if how == Ended::Done || is_out_of_room {
+                    targets.iter().for_each(|target| self.positions.left_out(*target, &left_out));
+                }
                 if is_out_of_room {
                     for target in &targets {
                         let is_full = delta.compared.out_of_room.contains(target);
@@ -566,7 +577,7 @@ async fn run_delta(
     let mut done = Delta::default();
     let outcome = delta::delta(&*cluster, &job, &mut done).await;
     instruments.delta(&done);
-    Finished { task, outcome, found: Found::Delta(job.targets, done) }
+    Finished { task, outcome, found: Found::Delta(job, done) }
 }
 
 /// Describes a kind of task in words for operators, who see them in reports of failing background work.
