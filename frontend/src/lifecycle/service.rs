@@ -83,6 +83,10 @@ impl Frontend for Service {
         let _ =
             tokio::time::timeout(POLL_INTERVAL, ours.wait_for(|ours| ours.version != known_version)).await;
         let report = ours.borrow().clone();
+        // The report is empty until the driver's first step, and would be taken for one of release 0.1.0.
+        if report.version == 0 {
+            return Err(Status::unavailable("this frontend is starting"));
+        }
         let placement = (report.version != known_version).then(|| self.0.placement.lock().clone()).flatten();
         Ok(Response::new(Report { placement, ..report }))
     }
@@ -153,5 +157,22 @@ impl Frontend for Service {
         });
         let parts = served.await?;
         Ok(Response::new(parts.map(Ok).boxed()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_config::Config;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_starting_frontend_gives_no_empty_report() {
+        let (shared, _reports) = Shared::new(Arc::new(Config::new(Vec::new())));
+        let (cluster_id, program_version) = (shared.config.cluster_id.clone(), "0.6.0".to_owned());
+        let report = Some(Report { cluster_id, program_version, ..Report::default() });
+        // The caller knows a report of the process that had this address before.
+        let polled = Service(shared).poll(Request::new(PollRequest { report, known_version: 7 })).await;
+        assert_eq!(polled.unwrap_err().message(), "this frontend is starting");
     }
 }
