@@ -1,6 +1,8 @@
 //! The command line.
 
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
+use std::path::Path;
 
 use clap::builder::Resettable;
 use clap::error::ErrorKind;
@@ -14,7 +16,7 @@ use crate::node::NodeArgs;
 use crate::role::{FrontendArgs, WorkerArgs};
 use crate::status::StatusArgs;
 use crate::up::args::UpArgs;
-use crate::{doctor, failover, logs, manual, options, scrub, shards, tips, top};
+use crate::{doctor, failover, logs, manual, options, scrub, settings, shards, tips, top};
 
 #[derive(Debug, Parser)]
 #[command(
@@ -196,6 +198,15 @@ pub(crate) fn parse() -> Cli {
 }
 
 fn parse_from(args: impl IntoIterator<Item: Into<OsString>>) -> Result<Cli, clap::Error> {
+    let config = std::env::var_os("TERCET_CONFIG").filter(|path| !path.is_empty());
+    parse_with(args, config.as_deref().map(Path::new))
+}
+
+/// Parses a command line. If it names no cluster, it means the one that the file `config` describes.
+fn parse_with(
+    args: impl IntoIterator<Item: Into<OsString>>,
+    config: Option<&Path>,
+) -> Result<Cli, clap::Error> {
     let args: Vec<OsString> = args.into_iter().map(Into::into).collect();
     let parse = |overridden| {
         without_variables(Cli::command(), overridden).try_get_matches_from(&args).map_err(|error| {
@@ -210,7 +221,25 @@ fn parse_from(args: impl IntoIterator<Item: Into<OsString>>) -> Result<Cli, clap
     if let Some(explanation) = options::ignored(&matches) {
         return Err(clap::Error::raw(ErrorKind::ArgumentConflict, format!("{explanation}\n")));
     }
+    if let Some(path) = config
+        && let Some(client) = options::client_without_cluster(&Cli::command(), &matches)
+    {
+        let defaults = settings::client::defaults(path, &client).map_err(|problems| {
+            clap::Error::raw(ErrorKind::InvalidValue, format!("TERCET_CONFIG: {problems}\n"))
+        })?;
+        matches =
+            with_defaults(without_variables(Cli::command(), None), &defaults).try_get_matches_from(&args)?;
+    }
     Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut Cli::command()))
+}
+
+/// Gives the options with these ids a default, in all subcommands.
+fn with_defaults(command: clap::Command, defaults: &BTreeMap<&str, String>) -> clap::Command {
+    let with = |arg: Arg| match defaults.get(arg.get_id().as_str()).cloned() {
+        Some(value) => arg.default_value(value),
+        None => arg,
+    };
+    command.mut_args(with).mut_subcommands(|command| with_defaults(command, defaults))
 }
 
 /// Prints an error of the command line, and exits. A host name that does not resolve gets the exit code of a
@@ -334,5 +363,30 @@ mod tests {
         ] {
             assert!(Cli::try_parse_from(line.split(' ')).is_err(), "{line}");
         }
+    }
+
+    #[test]
+    fn a_command_that_names_no_cluster_means_that_of_the_settings_file() {
+        let config = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&config, "data-dir = '/of-the-file'").unwrap();
+        for (line, is_heeded) in [
+            ("tercet status", true),
+            ("tercet doctor", true),
+            ("tercet node kill w2", true),
+            ("tercet logs", true),
+            ("tercet restore b", true),
+            ("tercet recover", true),
+            ("tercet status --data-dir d", false),
+            ("tercet status --rest 127.0.0.1:1", false),
+            ("tercet restore b --resp 127.0.0.1:1", false),
+            ("tercet recover --ssh kv1", false),
+            ("tercet doctor up --config other", false),
+        ] {
+            let cli = parse_with(line.split(' '), Some(config.path())).unwrap();
+            assert_eq!(format!("{cli:?}").contains("/of-the-file"), is_heeded, "{line}");
+        }
+        let missing = Some(Path::new("/nonexistent"));
+        assert!(parse_with(["tercet", "status"], missing).is_err());
+        assert!(parse_with(["tercet", "healthcheck"], missing).is_ok());
     }
 }

@@ -1,4 +1,5 @@
-//! Finds the options of a command line that the command would ignore because of another one.
+//! Finds the options of a command line that the command would ignore because of another one, and those that it
+//! leaves to the file in `TERCET_CONFIG`.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -8,6 +9,7 @@ use clap::parser::ValueSource;
 use tercet_cli::datadir::DataDir;
 
 use crate::http::base_url;
+use crate::settings::client::Client;
 
 /// The commands that reach a frontend either through `--rest` or through a local cluster's `--data-dir`.
 const CLIENTS: [&str; 8] =
@@ -51,6 +53,32 @@ pub(crate) fn overridden_variable(matches: &ArgMatches) -> Option<&'static str> 
     let line = Line::of(matches);
     let is_overridden = line.has_flag("data_dir") && line.is_from("rest", ValueSource::EnvVariable);
     (CLIENTS.contains(&line.command) && is_overridden).then_some("TERCET_REST")
+}
+
+/// Describes the command if it acts on a cluster that none of its flags and variables names, and has no `--config`.
+pub(crate) fn client_without_cluster(
+    mut command: &clap::Command,
+    mut matches: &ArgMatches,
+) -> Option<Client> {
+    while let Some((name, inner)) = matches.subcommand() {
+        (command, matches) = (command.find_subcommand(name)?, inner);
+    }
+    let line = Line::of(matches);
+    let takes = |id: &str| command.get_arguments().any(|arg| arg.get_id() == id);
+    let has_any =
+        |ids: &[&str]| ids.iter().any(|id| line.has_flag(id) || line.is_from(id, ValueSource::EnvVariable));
+    if !takes("data_dir")
+        || takes("config")
+        || has_any(&["data_dir", "rest", "resp", "postgres", "hosts", "pods"])
+    {
+        return None;
+    }
+    let local = DataDir::locate(None).ok().and_then(|dir| dir.running());
+    Some(Client {
+        address_key: ["rest", "resp"].into_iter().find(|id| takes(id)),
+        local_port: local.map(|run| if takes("resp") { run.resp.port() } else { run.rest.port() }),
+        has_login: has_any(&["user", "password", "password_file"]),
+    })
 }
 
 /// Explains a flag that would have no effect, if there is one.

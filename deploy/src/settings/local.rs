@@ -14,7 +14,7 @@ use super::worker::{self, WorkerRole};
 use super::{Environment, Origin, Problems, Reader, keys, variable};
 
 /// The options of `tercet up` that its file may hold. The parts get them as flags, if at all.
-const OWN: [&str; 18] = [
+pub(super) const OWN: [&str; 18] = [
     "archive",
     "data-dir",
     "ephemeral",

@@ -8,6 +8,7 @@
 //! Nothing stops at the first mistake: a [`Reader`] collects [`Problem`]s, and a role starts only
 //! when there are none.
 
+pub(crate) mod client;
 pub(crate) mod frontend;
 pub(crate) mod local;
 pub(crate) mod process;
