@@ -18,6 +18,7 @@ async fn long_a_local_cluster_tells_what_to_do_and_what_it_has_lost() {
     let (_turn, dir) = (turn().await, directory());
     let cluster = Cluster::launch(dir.path(), &[], &[("TERCET_MAXMEMORY", "1GiB")]).await;
     assert_eq!(cluster.client().await.command("SET k v").await, Reply::ok());
+    assert_eq!(cluster.client().await.command("CONFIG SET maxclients 77").await, Reply::ok());
     let (_, logs) = run(&cluster, "logs -n 1000").await;
     assert!(["frontend |", "w4       |", "w1-db    |"].iter().all(|part| logs.contains(part)), "{logs}");
     assert!(!run(&cluster, "logs ../lock").await.0);
@@ -45,8 +46,10 @@ async fn long_a_local_cluster_tells_what_to_do_and_what_it_has_lost() {
     let cluster = Cluster::start_in(dir.path(), &[]).await;
     assert_eq!(cluster.client().await.command("GET k").await.expect_text(), "v");
     cluster
-        .wait_for_status("the limit is missed", |status| {
-            status.conditions().iter().any(|it| it.is(Name::ProtectionLost) && it.cause.contains("maxmemory"))
+        .wait_for_status("the limits are missed", |status| {
+            ["maxmemory", "clients-max = \"77\""].iter().all(|setting| {
+                status.conditions().iter().any(|it| it.is(Name::ProtectionLost) && it.cause.contains(setting))
+            })
         })
         .await;
 }

@@ -82,6 +82,8 @@ pub struct Gateway {
     pub idle_seconds_max: AtomicU64,
     /// The values that CONFIG SET has been given, by parameter name.
     pub parameters: Mutex<BTreeMap<&'static str, String>>,
+    /// Wakes [`crate::protections::watch`] after a CONFIG SET.
+    pub(crate) parameters_changed: tokio::sync::Notify,
     pub started_at: Instant,
     /// The TCP port on which RESP clients connect.
     pub port: u16,
@@ -126,6 +128,7 @@ impl Gateway {
             clients_max: config.clients_max.into(),
             idle_seconds_max: AtomicU64::new(0),
             parameters: Mutex::default(),
+            parameters_changed: tokio::sync::Notify::new(),
             passes: Arc::new(tokio::sync::Semaphore::new(config.memory.input_passes)),
             config,
             coordinator,

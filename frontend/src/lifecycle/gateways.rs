@@ -257,7 +257,7 @@ impl Instance {
         // Lettuce takes a replica at offset 0 for one that has no data yet.
         gateway.hub().replication_offset().raise_to(1);
         handover_state.iter().for_each(|handover_state| self.gateways.inherit(handover_state));
-        self.gateways.spawn(protections::compare(gateway.clone()));
+        self.gateways.spawn(protections::watch(gateway.clone()));
         self.gateways.spawn(keep_running("evicting keys", gateway.coordinator.clone(), eviction::run));
         self.gateways.spawn(keep_running(
             "deleting expired fields",

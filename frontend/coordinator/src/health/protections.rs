@@ -48,10 +48,21 @@ impl Protections {
         let mut all = self.0.clone();
         all.values_mut().for_each(|it| it.lost_at = it.lost_at.or(Some(now.0)));
         all.retain(|_, it| it.is_reported(now));
+        let mut record = Self(all);
         for (setting, value) in present {
-            all.insert((*setting).to_owned(), Protection { value: value.clone(), lost_at: None });
+            record.insert(setting, value.clone());
         }
-        Self(all)
+        record
+    }
+
+    /// Records that a protection is in force.
+    pub fn insert(&mut self, setting: &str, value: Option<String>) {
+        self.0.insert(setting.to_owned(), Protection { value, lost_at: None });
+    }
+
+    /// Forgets a protection if it had this value.
+    pub fn remove_if_equal(&mut self, setting: &str, value: &str) {
+        self.0.retain(|name, it| name != setting || it.value.as_deref() != Some(value));
     }
 
     /// Returns the protections that were lost within the day before `now`.

@@ -107,7 +107,7 @@ const VALUE_BYTES_MAX: usize = 4_096;
 const ENFORCEMENT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Returns the present value of a parameter, or an empty string for an unknown one.
-pub(super) fn value(gateway: &Gateway, name: &str) -> String {
+pub(crate) fn value(gateway: &Gateway, name: &str) -> String {
     Parameter::find(name.as_bytes()).map(|parameter| parameter.value(gateway)).unwrap_or_default()
 }
 
@@ -180,6 +180,7 @@ fn set(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Comm
         let limit = gateway.hub().size_limit();
         let before = limit.settings();
         changes.into_iter().for_each(|(parameter, value)| parameter.apply(&gateway, value));
+        gateway.parameters_changed.notify_one();
         if limit.is_set() && limit.settings() != before {
             // The client's next command should find the new limit in force.
             _ = timeout(ENFORCEMENT_TIMEOUT, limit.until_enforced()).await;
