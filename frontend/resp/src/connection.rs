@@ -25,7 +25,7 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use tercet_commands::{CommandError, Reply};
+use tercet_commands::{CommandError, Flag, Reply};
 use tercet_common::memory::OUT_OF_MEMORY;
 use tercet_runner::Failure;
 use tercet_session::Session;
@@ -40,7 +40,7 @@ use tercet_session::pipeline::Call;
 use tokio::time::Sleep;
 
 use self::moving::Moving;
-use super::output::Output;
+use super::output::{Output, is_overdrawn};
 use super::push::{Pusher, send_before_reply};
 use super::scanner::{Limits, Scanner};
 use super::socket::{PIPELINE_TOO_LONG, READ_BYTES, Transport, read_into};
@@ -304,9 +304,16 @@ impl<S: Transport> Connection<S> {
         progress | self.take_download(cx)
     }
 
-    fn finish(&mut self, call: &Call, answer: Result<Reply, Failure>) {
+    fn finish(&mut self, call: &Call, mut answer: Result<Reply, Failure>) {
         if let Some(relay) = &mut self.moving.relay {
             relay.ledger.answered();
+        }
+        // Reads that have started together would each keep a long reply before any client is seen to be slow.
+        if is_overdrawn(&self.dispatcher.gateway.config.memory.headroom)
+            && call.entry.is_some_and(|entry| entry.is_data() && entry.has(Flag::ReadOnly))
+            && answer.as_ref().is_ok_and(|reply| reply_bytes(reply) > SLICE_BYTES)
+        {
+            answer = Err(CommandError::text(OUT_OF_MEMORY).into());
         }
         self.dispatcher.finish(call, &answer);
         let reply = answer.unwrap_or_else(|error| Reply::Error(error.line()));
@@ -532,6 +539,10 @@ impl<S: Transport> Connection<S> {
         let sent = self.output.poll_write(&mut self.stream, cx)?;
         self.dispatcher.gateway.stats.count_written(sent);
         self.relay_written(sent);
+        // Snapshots and the streams of followers are few, have limits of their own, and are costly to begin again.
+        if self.dispatcher.session.download.is_none() {
+            self.output.check_memory(&self.dispatcher.gateway.config.memory.headroom, cx)?;
+        }
         Ok(sent > 0)
     }
 

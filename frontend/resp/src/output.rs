@@ -1,19 +1,32 @@
 //! Buffers the encoded replies and pushes of one connection until the client takes them.
 //!
 //! A full buffer is the connection's signal to stop starting commands, so a client that reads
-//! slowly is slowed down instead of using more memory.
+//! slowly is slowed down instead of using more memory. Many such clients can still fill a frontend, and
+//! [`Output::check_memory`] then ends their connections.
 
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
+use tercet_common::memory::Headroom;
+use tokio::time::{Sleep, sleep};
 
 use crate::socket::Transport;
 
 /// The size of a connection's unsent output, in bytes, from which no reply is added and no command
 /// is started.
 pub const OUTPUT_BYTES_MAX: usize = 1024 * 1024;
+/// How long output may wait for its client while the frontend is at its ceiling of memory.
+const STALL_AT_CEILING_MAX: Duration = Duration::from_secs(1);
+/// The ceiling of memory, divided by this, is a quarter of the reserve above it.
+const OVERDRAFT_DIVISOR: usize = 28;
+
+/// Whether the frontend is so far above its ceiling of memory that it cannot wait for any client to read.
+pub(crate) fn is_overdrawn(headroom: &Headroom) -> bool {
+    headroom.resident().saturating_sub(headroom.ceiling()) > headroom.ceiling() / OVERDRAFT_DIVISOR
+}
 
 /// The encoded replies and pushes that wait to be sent to one client.
 #[derive(Default)]
@@ -23,6 +36,8 @@ pub struct Output {
     is_stalled: bool,
     /// Whether the stream still buffers bytes that it has accepted, as TLS does.
     is_flushing: bool,
+    /// The timer for the next look at the frontend's memory, while the output is stalled.
+    memory_check: Option<Pin<Box<Sleep>>>,
 }
 
 impl Output {
@@ -61,6 +76,25 @@ impl Output {
             self.is_stalled = self.is_flushing;
         }
         Ok(taken)
+    }
+
+    /// Fails if the client has to be disconnected, because its output waits and the frontend is out of memory. Only
+    /// that frees its buffers and the replies behind them, whose size is unknown. Call it after [`Self::poll_write`].
+    pub fn check_memory(&mut self, headroom: &Headroom, cx: &mut Context<'_>) -> io::Result<()> {
+        if !self.is_stalled {
+            self.memory_check = None;
+            return Ok(());
+        }
+        let timer = self.memory_check.get_or_insert_with(|| Box::pin(sleep(STALL_AT_CEILING_MAX)));
+        let mut has_waited = false;
+        while timer.as_mut().poll(cx).is_ready() {
+            timer.set(sleep(STALL_AT_CEILING_MAX));
+            has_waited = true;
+        }
+        if is_overdrawn(headroom) || has_waited && headroom.left() == 0 {
+            return Err(io::ErrorKind::OutOfMemory.into());
+        }
+        Ok(())
     }
 
     /// Frees the buffer's memory if no output is waiting.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tercet_common::memory::{Headroom, OUT_OF_MEMORY};
 
 use super::support::TestServer;
+use crate::connection::End;
 
 const MIB: usize = 1 << 20;
 
@@ -41,6 +42,36 @@ async fn a_large_command_waits_for_memory_and_is_refused_if_none_comes() {
     };
     tokio::join!(patient.send(set(2 * MIB, 2 * MIB) + "\r\n"), free);
     patient.expect("+OK\r\n").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_does_not_read_is_disconnected_once_the_frontend_is_at_its_ceiling() {
+    let (server, headroom) = with_headroom(64 * MIB);
+    let (mut slow, mut prompt) = (server.connect(), server.connect());
+    prompt.ask("SETRANGE k 499999 v", ":500000\r\n").await;
+    slow.send("GET k\r\n").await;
+    assert!(tokio::time::timeout(Duration::from_secs(10), &mut slow.task).await.is_err());
+
+    headroom.set_resident(64 * MIB);
+    assert_eq!(prompt.ask_text("GET k").await.len(), 500_000);
+    let end = tokio::time::timeout(Duration::from_secs(2), &mut slow.task).await;
+    assert!(matches!(end, Ok(Ok(End::SlowReader))), "{end:?}");
+    prompt.ok("SET small 1").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_frontend_far_above_its_ceiling_keeps_no_long_reply_and_waits_for_no_reader() {
+    let (server, headroom) = with_headroom(64 * MIB);
+    let mut client = server.connect();
+    client.ask("SETRANGE k 499999 v", ":500000\r\n").await;
+    headroom.set_resident(70 * MIB);
+    client.play("GET k => -OOM the command needs…\nSTRLEN k => 500000").await;
+
+    // A write has taken effect, so no error may stand for its reply.
+    client.send("GETDEL k\r\n").await;
+    let end = tokio::time::timeout(Duration::from_millis(500), &mut client.task).await;
+    assert!(matches!(end, Ok(Ok(End::SlowReader))), "{end:?}");
+    client.expect("$500000\r\n").await;
 }
 
 #[tokio::test]

@@ -224,6 +224,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
                     relaying.tunnel.send(Input { credit, confirmed, ..Input::default() });
                 }
             }
+            self.output.check_memory(&self.headroom, cx)?;
             self.output.shrink();
             while self.send(&mut relaying) && self.read(cx) {}
             if !self.is_input_complete && closing.as_mut().poll(cx).is_ready() {
