@@ -74,6 +74,8 @@ pub(super) async fn read(caller: Caller, target: Uri, headers: HeaderMap) -> Res
         Verdict::Changed => return Err(Problem::precondition_failed()),
         Verdict::Same => StatusCode::NOT_MODIFIED.into_response(),
         Verdict::Proceed => {
+            let len = row.content.data_len();
+            let _room = if row.content.is_paged() { Some(app.loads.enter(len).await?) } else { None };
             let value = collection::shown(&*tercet_coordinator::loaded(row.clone()).await?, now)?;
             let held = app.gateway.memory.reserve(value.len())?;
             let source = format!(" (Source: {})", found.source);

@@ -247,8 +247,10 @@ pub(super) async fn one(
                         value.as_ref().and_then(|row| row.content.data_type()),
                     )?;
                 }
-                check_loadable(value.as_ref().map_or(0, |row| row.content.data_len()))?;
+                let len = value.as_ref().map_or(0, |row| row.content.data_len());
+                check_loadable(len)?;
                 let is_paged = value.as_ref().is_some_and(|row| row.content.is_paged());
+                let _room = if is_paged { Some(app.loads.enter(len).await?) } else { None };
                 let load = move || rows::entry(value.as_deref()).map(|entry| entry.map(Entry::loaded));
                 let headroom = app.gateway.config.memory.headroom.clone();
                 let entry = if is_paged { with_pages_within(headroom, load).await? } else { load() };
