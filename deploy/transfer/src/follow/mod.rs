@@ -17,7 +17,7 @@ use tercet_formats::replication::Position;
 use tercet_os::blocking::sleep;
 
 use self::frames::Frames;
-use self::spool::{Hello, Spool};
+use self::spool::{Hello, Patience, Spool};
 use self::users::Users;
 use super::live::Options;
 use crate::client::{Client, Refusal};
@@ -28,7 +28,7 @@ const RECONNECT_AFTER: Duration = Duration::from_millis(250);
 const BACKOFF_STEPS_MAX: u32 = 7;
 /// The shortest pause before an importer reconnects after another importer has overtaken it.
 const YIELD_FOR: Duration = Duration::from_secs(2);
-/// How long the importer waits for a silent source or cluster before it connects again, since a successor may be
+/// How long the importer first waits for a silent source or cluster before it connects again, since a successor may be
 /// waiting at that address. The source sends something twice a second.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 const ARGUMENT_BYTES_MAX: usize = 64 * 1024;
@@ -174,6 +174,7 @@ pub(super) fn run(
     let mut import = Import {
         source: source.with_short_timeout(SILENCE_MAX),
         cluster: &mut cluster.with_short_timeout(SILENCE_MAX),
+        patience: Patience::new(SILENCE_MAX),
         options,
         report,
         users: options.users.then(Users::default),
@@ -232,6 +233,7 @@ impl Stream {
 struct Import<'a> {
     source: Client,
     cluster: &'a mut Client,
+    patience: Patience,
     options: &'a Options,
     report: &'a mut dyn FnMut(Event),
     users: Option<Users>,

@@ -1,6 +1,6 @@
 //! Passes the frames of the source's spool on to the cluster. `tercet_followers` describes that stream.
 
-use std::io::BufReader;
+use std::io::{self, BufReader, ErrorKind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use redis::cmd;
 use tercet_formats::replication;
 use tercet_os::blocking::sleep;
 
-use super::{ARGUMENT_BYTES_MAX, Event, Import, SILENCE_MAX, refusal_in};
+use super::{ARGUMENT_BYTES_MAX, Event, Import, refusal_in};
 use crate::client::{Client, Connection, Refusal};
 use crate::link::Link;
 use crate::shown;
@@ -19,6 +19,29 @@ use crate::shown;
 /// How long the importer stays connected after a full cluster has refused a frame. The source shows the site's lag
 /// meanwhile, and is spared from sending the same frames again at once.
 const FULL_PAUSE: Duration = Duration::from_secs(2);
+/// The most times that the limit on the source's silence is doubled.
+const DOUBLINGS_MAX: u32 = 5;
+/// The number of frames of writes on one connection which show that the stream moves again. An idle source sends
+/// them within two seconds.
+const RECOVERY_FRAMES: u64 = 8;
+
+/// The limit on the source's silence, across connections. A busy source may be silent while it prepares a large frame,
+/// and begins that work anew for each connection. So the limit doubles whenever it has ended one, until the stream
+/// moves again.
+pub(super) struct Patience {
+    first: Duration,
+    doublings: u32,
+}
+
+impl Patience {
+    pub(super) fn new(first: Duration) -> Self {
+        Self { first, doublings: 0 }
+    }
+
+    fn limit(&self) -> Duration {
+        self.first * 2u32.pow(self.doublings)
+    }
+}
 
 /// The reply to FOLLOW HELLO.
 pub(super) struct Hello {
@@ -60,6 +83,8 @@ pub(super) struct Spool {
     link: BufReader<Link>,
     /// The number of frames that the cluster has stored, which the link acknowledges.
     stored: Arc<AtomicU64>,
+    /// The number of frames of writes that have arrived.
+    writes: u64,
 }
 
 impl Spool {
@@ -72,19 +97,38 @@ impl Spool {
         if let Some(line) = replication::refusal(&mut link)? {
             bail!(refusal_in(&line)?);
         }
-        link.get_mut().silence_max = SILENCE_MAX;
         link.get_mut().begin_acknowledging();
-        Ok(Self { link, stored })
+        Ok(Self { link, stored, writes: 0 })
+    }
+
+    /// Reads the source's next command, for as long as `patience` allows, and adjusts that to the outcome.
+    fn read(&mut self, patience: &mut Patience) -> anyhow::Result<Vec<Bytes>> {
+        self.link.get_mut().silence_max = patience.limit();
+        let (words, _) = replication::words(&mut self.link, 0).map_err(|error| {
+            let kind = error.downcast_ref().map(io::Error::kind);
+            if !matches!(kind, Some(ErrorKind::WouldBlock | ErrorKind::TimedOut)) {
+                return error;
+            }
+            let text = format!("the source has sent nothing for {:?}", patience.limit());
+            patience.doublings = DOUBLINGS_MAX.min(patience.doublings + 1);
+            io::Error::new(ErrorKind::TimedOut, text).into()
+        })?;
+        self.writes +=
+            u64::from(words.first().is_some_and(|name| matches!(&name[..], b"WRITES" | b"DEMOTED")));
+        if self.writes >= RECOVERY_FRAMES {
+            patience.doublings = 0;
+        }
+        Ok(words)
     }
 }
 
 impl Import<'_> {
     /// Passes the frames of the source's spool on to the cluster, for as long as one connection lasts. If the
     /// import ends, returns the last line that it prints.
-    pub(super) fn follow_spool(&mut self, Spool { mut link, stored }: Spool) -> anyhow::Result<String> {
+    pub(super) fn follow_spool(&mut self, mut spool: Spool) -> anyhow::Result<String> {
         let (mut is_following, mut is_ending) = (false, false);
         loop {
-            let (words, _) = replication::words(&mut link, 0)?;
+            let words = spool.read(&mut self.patience)?;
             match (words.first().map_or(&[][..], |name| name), words.get(1)) {
                 (b"PING", _) => {}
                 (b"ERROR", Some(line)) => bail!(refusal_in(&String::from_utf8_lossy(line))?),
@@ -95,9 +139,9 @@ impl Import<'_> {
                         self.copy_users()?;
                     }
                     if self.pass_frame(frame)? {
-                        link.get_mut().send(cmd("REPLCONF").arg("PROMOTE").arg(1))?;
+                        spool.link.get_mut().send(cmd("REPLCONF").arg("PROMOTE").arg(1))?;
                     }
-                    let is_first = stored.fetch_add(1, Ordering::Relaxed) == 0;
+                    let is_first = spool.stored.fetch_add(1, Ordering::Relaxed) == 0;
                     match name {
                         b"BEGIN" => self.copy_has_begun(),
                         b"COPY" if is_first => (self.report)(Event::CopyResumed),
@@ -115,7 +159,7 @@ impl Import<'_> {
             if self.options.stop.is_cancelled() {
                 ensure!(self.has_copy, "the import was stopped before its snapshot was complete");
                 if !std::mem::replace(&mut is_ending, true) {
-                    link.get_mut().send(cmd("REPLCONF").arg("END").arg(1))?;
+                    spool.link.get_mut().send(cmd("REPLCONF").arg("END").arg(1))?;
                 }
             }
         }
@@ -132,5 +176,34 @@ impl Import<'_> {
             })?;
         self.has_followed = true;
         Ok(wants_promotion)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::net::TcpListener;
+
+    use super::*;
+    use crate::client::{SILENCE_MAX, Server};
+
+    #[test]
+    fn a_source_that_falls_silent_on_each_connection_gets_more_time_until_its_stream_moves() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let source = Client::new(Server::parse(&listener.local_addr().unwrap().to_string(), None).unwrap());
+        let mut patience = Patience::new(Duration::from_millis(10));
+        for (frames, limit) in [(0, "10ms"), (1, "20ms"), (1, "40ms"), (RECOVERY_FRAMES, "10ms")] {
+            let connection = source.dial().unwrap();
+            let (mut far_end, _) = listener.accept().unwrap();
+            let sent = cmd("WRITES").arg("frame").get_packed_command().repeat(frames as usize);
+            far_end.write_all(&[b"+OK\r\n".to_vec(), sent].concat()).unwrap();
+            let mut spool = Spool::open(connection, SILENCE_MAX).unwrap();
+            for _ in 0..frames {
+                spool.read(&mut patience).unwrap();
+            }
+            let error = spool.read(&mut patience).unwrap_err();
+            assert!(error.is::<io::Error>(), "the importer would not connect again");
+            assert_eq!(error.to_string(), format!("the source has sent nothing for {limit}"));
+        }
     }
 }
