@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
+use std::net::SocketAddr;
 
 use flate2::read::GzDecoder;
 use tercet_common::Database;
@@ -44,9 +45,15 @@ async fn databases_with(client: &tokio_postgres::Client, word: &str) -> BTreeSet
         .collect()
 }
 
+/// The processes of a cluster, which end with this, and its HTTP address.
+struct Parts {
+    _processes: Vec<Child>,
+    rest: SocketAddr,
+}
+
 /// Starts a cluster over the dumps. Also returns the databases that had each word before the frontend started.
-async fn open(format: &str, words: &[&str]) -> (Vec<Child>, Client, Vec<BTreeSet<Database>>) {
-    let [resp, grpc] = [(); 2].map(|()| free_port().expect("a free port"));
+async fn open(format: &str, words: &[&str]) -> (Parts, Client, Vec<BTreeSet<Database>>) {
+    let [resp, rest, grpc] = [(); 3].map(|()| free_port().expect("a free port"));
     let (mut parts, mut cluster_id) = (Vec::new(), String::new());
     let mut found = vec![BTreeSet::new(); words.len()];
     for id in ["w1", "w2", "w3"] {
@@ -77,7 +84,7 @@ async fn open(format: &str, words: &[&str]) -> (Vec<Child>, Client, Vec<BTreeSet
         }
     }
     parts.push(start(
-        &format!("frontend --workers=w1,w2,w3 --resp={resp} --rest=127.0.0.1:0 --listen={grpc}"),
+        &format!("frontend --workers=w1,w2,w3 --resp={resp} --rest={rest} --listen={grpc}"),
         &[("TERCET_CLUSTER_ID", &cluster_id)],
     ));
     eventually("the frontend listens", async || TcpStream::connect(resp).await.ok()).await;
@@ -87,7 +94,7 @@ async fn open(format: &str, words: &[&str]) -> (Vec<Child>, Client, Vec<BTreeSet
     })
     .await;
 
-    (parts, client, found)
+    (Parts { _processes: parts, rest }, client, found)
 }
 
 #[tokio::test]
@@ -127,8 +134,24 @@ async fn info(client: &mut Client, section: &str, name: &str) -> String {
 #[tokio::test]
 #[ignore = "slow: starts a cluster of its own"]
 async fn crashed_sites_of_format_12_continue_without_a_copy() {
-    let (_source_parts, mut source, _) = Box::pin(open("format_12", &[])).await;
-    let (_site_parts, mut site, _) = Box::pin(open("format_12_site", &[])).await;
+    Box::pin(sites_continue_without_a_copy("format_12")).await;
+}
+
+#[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
+async fn crashed_sites_of_format_13_continue_and_remember_their_protections() {
+    let source = Box::pin(sites_continue_without_a_copy("format_13")).await;
+    let is_missed = async || {
+        let status = tercet(&["status", "--json", "--rest", &source.rest.to_string()]).await;
+        String::from_utf8_lossy(&status.stdout).contains("earlier setting `maxmemory").then_some(())
+    };
+    eventually("the source misses its `maxmemory`", is_missed).await;
+}
+
+/// Opens a source and its second site, and lets the site catch up. Returns the source.
+async fn sites_continue_without_a_copy(format: &str) -> Parts {
+    let (source_parts, mut source, _) = Box::pin(open(format, &[])).await;
+    let (_site_parts, mut site, _) = Box::pin(open(&format!("{format}_site"), &[])).await;
     assert_eq!(site.command("LRANGE list 0 -1").await, Reply::Array(vec![Reply::bulk("copied")]));
     let from = format!("redis://127.0.0.1:{}", info(&mut source, "server", "tcp_port").await);
     let to = format!("127.0.0.1:{}", info(&mut site, "server", "tcp_port").await);
@@ -138,6 +161,7 @@ async fn crashed_sites_of_format_12_continue_without_a_copy() {
     let has_all = async || (site.command("LRANGE list 0 -1").await == all).then_some(());
     eventually("the site has the source's last writes", has_all).await;
     assert_eq!(info(&mut source, "stats", "sync_full").await, "0");
+    source_parts
 }
 
 #[tokio::test]
