@@ -8,7 +8,7 @@ use clap::{Parser, Subcommand};
 use tercet_harness::binary::{Binary, TEST_THREADS};
 
 use crate::faults::{Kind, kinds};
-use crate::{archive, pressure, sites};
+use crate::{archive, memory, pressure, sites};
 
 #[derive(Debug, Parser)]
 #[command(
@@ -78,6 +78,8 @@ pub(crate) enum Command {
     Archive(archive::Args),
     /// Lets a large second site follow through failovers and a switch there and back, and compares the sites
     Sites(sites::Args),
+    /// Shows the peak resident sizes of a source, its standby and a second site under each kind of large work
+    Memory(memory::Args),
 }
 
 impl Args {

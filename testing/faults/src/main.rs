@@ -13,6 +13,7 @@
 //! `tercet-faults pressure` overloads the cluster instead: see [`pressure`].
 //! `tercet-faults archive` restores moments of a cluster's past: see [`archive`].
 //! `tercet-faults sites` takes a large second site through failovers and switches: see [`sites`].
+//! `tercet-faults memory` checks that no process outgrows its memory: see [`memory`].
 
 mod archive;
 mod cli;
@@ -21,6 +22,7 @@ mod faults;
 mod health;
 mod judge;
 mod load;
+mod memory;
 mod pressure;
 mod proxy;
 mod replicas;
@@ -61,6 +63,7 @@ async fn try_all(args: &Args) -> anyhow::Result<ExitCode> {
         let run = match command {
             Command::Pressure(wanted) => pressure::run(wanted, &binary).boxed_local(),
             Command::Archive(wanted) => archive::run(wanted, &binary).boxed_local(),
+            Command::Memory(wanted) => memory::run(wanted, &binary).boxed_local(),
             Command::Sites(wanted) => sites::run(wanted, &binary).boxed_local(),
         };
         return tokio::select! {
