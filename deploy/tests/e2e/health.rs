@@ -73,3 +73,56 @@ async fn causes_of_client_failures_are_reported_and_counted() {
     cluster.wait_for_status("the cluster is ready", |status| status.ready).await;
     eventually("writes go on", async || (!fails("SET other x").await).then_some(())).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
+async fn writes_resume_once_the_named_sessions_that_lock_tables_are_terminated() {
+    let cluster = Cluster::start_single_threaded(&["--workers=3"]).await;
+    cluster.wait_until_whole().await;
+    let (mut client, mut locks) = (cluster.client().await, Vec::new());
+    let (large, elements) = ("x".repeat(2_000_000), format!(" {:01000}", 0).repeat(1_000));
+    let writes = ["SET small v".to_owned(), format!("SET large {large}"), format!("RPUSH list{elements}")];
+    for worker in ["w1", "w2"] {
+        let session = cluster.sql(worker).await;
+        let lock = "BEGIN; LOCK tercet.entry, tercet.redo, tercet.piece NOWAIT";
+        // A lock that waited for one table while it held another could deadlock with the worker.
+        eventually("the tables are locked", async || {
+            session.batch_execute("ROLLBACK").await.unwrap();
+            session.batch_execute(lock).await.ok()
+        })
+        .await;
+        client.send(b"SET meanwhile v\r\n").await;
+        let cause = eventually("the lock is named", async || {
+            let status = cluster.status().await?;
+            let conditions = status.conditions();
+            conditions
+                .iter()
+                .find(|it| it.is(Name::TableLocked) && it.part == worker)
+                .map(|it| it.cause.clone())
+        })
+        .await;
+        locks.push((worker, cause, session));
+    }
+
+    for (worker, cause, _) in &locks {
+        let pid = cause.split(' ').skip_while(|word| *word != "backend").nth(1).expect(cause);
+        cluster
+            .sql(worker)
+            .await
+            .batch_execute(&format!("SELECT pg_terminate_backend({pid})"))
+            .await
+            .unwrap();
+    }
+    let mut client = cluster.client().await;
+    for write in &writes {
+        let is_served = async || (!matches!(client.command(write).await, Reply::Error(_))).then_some(());
+        eventually(&write[..10], is_served).await;
+    }
+    assert_eq!(client.command("STRLEN large").await, Reply::Integer(2_000_000));
+    cluster
+        .wait_for_status("no lock is named", |status| {
+            !status.conditions().iter().any(|it| it.is(Name::TableLocked))
+        })
+        .await;
+    cluster.wait_until_whole().await;
+}

@@ -105,3 +105,64 @@ async fn long_damage_on_two_workers_is_hidden_repaired_and_named() {
     let (code, _, error) = scrub(&cluster, "frontend", "1s").await;
     assert!(code == Some(1) && error.contains("w3 is away"), "{code:?} {error}");
 }
+
+/// The blocks of SQL in the runbook's section on unrepaired damage.
+fn statements_of_the_runbook() -> Vec<&'static str> {
+    let mut sections = include_str!("../../prometheus/RUNBOOK.md").split("\n## ");
+    let section = sections.find(|section| section.starts_with("DamageUnrepaired")).expect("the section");
+    section.split("```").filter_map(|block| block.strip_prefix("sql")).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
+async fn the_runbooks_statements_accept_the_remaining_copies() {
+    let cluster = Cluster::start_single_threaded(&["--workers=3"]).await;
+    cluster.wait_until_whole().await;
+    let large = "x".repeat(2_000_000);
+    let strings = [("small", "right"), ("large", &large), ("cart", "right")];
+    for (key, value) in strings {
+        let () = cluster.redis().await.set(key, value).await.unwrap();
+    }
+    for worker in ["w1", "w2"] {
+        let (sql, query) = (
+            cluster.sql(worker).await,
+            "SELECT FROM tercet.entry WHERE database = 0 AND NOT EXISTS (TABLE tercet.redo)",
+        );
+        let is_applied = async || (sql.query(query, &[]).await.unwrap().len() == strings.len()).then_some(());
+        eventually("the rows are in the table", is_applied).await;
+    }
+    // The frontend is stopped too, because it has the values in its cache.
+    let run_while_stopped = async |statements: &str| {
+        cluster.node("stop", "frontend").await;
+        cluster.node("stop", "w1").await;
+        cluster.sql("w1").await.batch_execute(statements).await.unwrap();
+        cluster.node("start", "w1").await;
+        cluster.node("start", "frontend").await;
+        let is_served = async || {
+            cluster.status().await?;
+            cluster.redis().await.set::<_, _, ()>("intact", "v").await.ok()
+        };
+        eventually("other keys are served", is_served).await;
+    };
+    let get = async |key: &str| cluster.redis().await.get::<_, String>(key).await;
+    cluster.node("kill", "w3").await;
+    // A damaged value blocks its key only if it is newer than the intact copy.
+    run_while_stopped(
+        "UPDATE tercet.entry SET expires_at = 1 WHERE key IN ('small', 'large'); \
+         UPDATE tercet.entry SET value = 'wrong', seq = seq + 1, header_checksum = \
+           tercet.header_checksum(partition, key_hash, key, database, kind, epoch, n, incarnation, seq + 1, expires_at) \
+         WHERE key = 'cart'",
+    )
+    .await;
+
+    let [for_headers, for_cart] = statements_of_the_runbook()[..] else { panic!("the runbook has changed") };
+    for (statements, blocked) in [(for_headers, &strings[..2]), (for_cart, &strings[2..])] {
+        for (key, _) in blocked {
+            assert_eq!(get(key).await.map(drop).expect_err(key).code(), Some("CLUSTERDOWN"), "{key}");
+        }
+        run_while_stopped(statements).await;
+        for (key, value) in blocked {
+            assert!(eventually(key, async || get(key).await.ok()).await == *value, "{key}");
+        }
+    }
+}

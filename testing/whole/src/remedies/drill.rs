@@ -21,7 +21,7 @@ use crate::world::{Action, Program};
 
 pub(super) type Outcome = Result<(), String>;
 
-const MINUTE: Duration = Duration::from_secs(60);
+pub(super) const MINUTE: Duration = Duration::from_secs(60);
 /// The pause between two looks at the status, which walks all partitions.
 const STATUS_POLL: Duration = Duration::from_secs(2);
 /// The time that a part gets to exit and to return before the next one is restarted.
@@ -133,6 +133,12 @@ impl Drill {
         Ok(())
     }
 
+    /// Waits until other workers have taken over the whole share of this one.
+    pub(super) async fn await_handover(&self, worker: &str) -> Outcome {
+        let is_done = |status: &Status| status.is_replicated() && status.holds(worker) == 0;
+        self.await_status(&format!("others have the share of {worker}"), is_done).await
+    }
+
     async fn restart(&self, machine: usize, program: Program) {
         self.run.act(machine, Action::Terminate);
         self.run.act(machine, Action::Install(program));
@@ -171,9 +177,9 @@ impl Drill {
         let end = Instant::now() + MINUTE;
         self.write().await?;
         sleep_until(end).await;
-        let conditions = self.conditions().await;
-        if let Some(name) = self.troubles.iter().find(|name| conditions.contains(name.as_str())) {
-            return Err(format!("{name:?} still holds, among {conditions:?}"));
+        let mut conditions = self.statuses().await.into_iter().flat_map(|status| status.conditions);
+        if let Some(left) = conditions.find(|it| self.troubles.iter().any(|name| name.as_str() == it.name)) {
+            return Err(format!("{} still holds for {}: {}", left.name, left.part, left.cause));
         }
         let last = self.run.unique();
         for (write, ..) in values(last) {

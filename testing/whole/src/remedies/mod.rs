@@ -24,17 +24,24 @@ pub(crate) enum Remedy {
     NewName,
     StartGoneWorker,
     DrainGoneWorker,
+    CorrectAdvertise,
     StopClone,
+    StopFailingWorker,
     RepairOneDatabase,
     ResumeDisks,
     RelieveDisk,
     CorrectClock,
     FinishUpgrade,
     EnlargeFullDisks,
+    DrainFullWorker,
+    AddBeforeLoss,
     EnlargeBeforeLoss,
     DeleteBeforeLoss,
     EnlargeForCopies,
     DeleteForCopies,
+    DeleteAfterFailover,
+    AddForCopies,
+    ReturnForCopies,
     DeleteKeys,
     RaiseMaxmemory,
     EvictKeys,
@@ -58,10 +65,16 @@ impl Remedy {
         match self {
             Self::StartGoneWorker
             | Self::DrainGoneWorker
+            | Self::StopFailingWorker
+            | Self::DrainFullWorker
+            | Self::AddBeforeLoss
             | Self::EnlargeBeforeLoss
             | Self::DeleteBeforeLoss
             | Self::EnlargeForCopies
-            | Self::DeleteForCopies => 4,
+            | Self::DeleteForCopies
+            | Self::DeleteAfterFailover
+            | Self::AddForCopies
+            | Self::ReturnForCopies => 4,
             _ => 3,
         }
     }
@@ -91,17 +104,24 @@ impl Remedy {
             Self::NewName => workers::replace_under_new_name(drill).boxed(),
             Self::StartGoneWorker => workers::start_gone(drill).boxed(),
             Self::DrainGoneWorker => workers::drain_gone(drill).boxed(),
+            Self::CorrectAdvertise => workers::correct_advertise(drill).boxed(),
             Self::StopClone => workers::stop_clone(drill).boxed(),
+            Self::StopFailingWorker => workers::stop_failing(drill).boxed(),
             Self::RepairOneDatabase => workers::repair_one_database(drill).boxed(),
             Self::ResumeDisks => workers::resume_disks(drill).boxed(),
             Self::RelieveDisk => workers::relieve_disk(drill).boxed(),
             Self::CorrectClock => workers::correct_clock(drill).boxed(),
             Self::FinishUpgrade => workers::finish_upgrade(drill).boxed(),
             Self::EnlargeFullDisks => disks::enlarge_full(drill).boxed(),
+            Self::DrainFullWorker => disks::drain_full(drill).boxed(),
+            Self::AddBeforeLoss => disks::add_before_loss(drill).boxed(),
             Self::EnlargeBeforeLoss => disks::enlarge_before_loss(drill).boxed(),
             Self::DeleteBeforeLoss => disks::delete_before_loss(drill).boxed(),
             Self::EnlargeForCopies => disks::enlarge_for_copies(drill).boxed(),
             Self::DeleteForCopies => disks::delete_for_copies(drill).boxed(),
+            Self::DeleteAfterFailover => disks::delete_after_failover(drill).boxed(),
+            Self::AddForCopies => disks::add_for_copies(drill).boxed(),
+            Self::ReturnForCopies => disks::return_for_copies(drill).boxed(),
             Self::DeleteKeys => data::at_maxmemory(drill, "DEL ballast").boxed(),
             Self::RaiseMaxmemory => data::at_maxmemory(drill, "CONFIG SET maxmemory 100mb").boxed(),
             Self::EvictKeys => data::evict(drill).boxed(),

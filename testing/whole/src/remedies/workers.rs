@@ -10,6 +10,7 @@ use tokio::time::sleep;
 use super::drill::{Drill, FRONTENDS, Outcome, W1, W2};
 use crate::clients::connection::call_once;
 use crate::disk::Disk;
+use crate::os::network::ip;
 use crate::world::Action;
 
 /// Kills the first worker, and writes values that it misses.
@@ -74,6 +75,15 @@ pub(super) async fn drain_gone(drill: &mut Drill) -> Outcome {
     drill.order("/admin/workers/w1/drain").await
 }
 
+pub(super) async fn correct_advertise(drill: &mut Drill) -> Outcome {
+    drill.restart_worker(W1, |config| config.advertise = Some(format!("{}:9", ip(W1)))).await;
+    drill.write().await?;
+    drill.await_condition(Name::WorkerNotVoting).await?;
+    drill.troubles.extend([Name::WorkerUnreachable, Name::UnderReplicated]);
+    drill.restart_worker(W1, |_| ()).await;
+    Ok(())
+}
+
 pub(super) async fn stop_clone(drill: &mut Drill) -> Outcome {
     let clone = drill.start_spare("w1", &drill.run.disk(W1).copy("clone"));
     drill.await_condition(Name::WorkerRefused).await?;
@@ -95,6 +105,15 @@ fn keep_writing(drill: &Drill) -> JoinSet<()> {
         }
     };
     FRONTENDS.into_iter().map(write).collect()
+}
+
+pub(super) async fn stop_failing(drill: &mut Drill) -> Outcome {
+    let _writing = keep_writing(drill);
+    drill.run.act(W1, Action::FillDisk);
+    drill.await_condition(Name::DatabaseFailing).await?;
+    drill.write().await?;
+    drill.run.act(W1, Action::Terminate);
+    drill.await_handover("w1").await
 }
 
 pub(super) async fn repair_one_database(drill: &mut Drill) -> Outcome {
