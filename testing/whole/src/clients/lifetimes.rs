@@ -11,7 +11,7 @@ use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use tercet_common::quorum::majority;
 use tercet_common::{Database, Key, REPLICAS, UnixMillis};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::connection::{Reply, call_owner, spawn_with_timeout};
 use super::recovery::{RECOVERY_TIME, retry};
@@ -169,6 +169,28 @@ async fn call(run: &Arc<Run>, command: String) -> Result<Vec<i64>, String> {
         }
         text
     })
+}
+
+/// Runs `step`, which sets a clock. If the seed checks that time does not go back, a field is seen expired just before
+/// that, and is read again just after it. The client's own fields seldom expire at such a moment.
+pub(crate) async fn watch_across(run: &Arc<Run>, step: impl FnOnce()) {
+    if !run.scenario.clients.watch_lifetimes || !run.scenario.has_steady_time() {
+        return step();
+    }
+    let expire = async {
+        run.lifetimes.write(run, true, Some(20)).await.ok()?;
+        let item = run.lifetimes.items.lock().last().cloned()?;
+        while item.exists(run).await.ok()? {
+            sleep(Duration::from_millis(10)).await;
+        }
+        Some(item)
+    };
+    let expired = timeout(Duration::from_millis(300), expire).await;
+    step();
+    if let Ok(Some(item)) = expired {
+        let run = run.clone();
+        tokio::spawn(async move { item.exists(&run).await });
+    }
 }
 
 pub(super) async fn work(run: Arc<Run>) {

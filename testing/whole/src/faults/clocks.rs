@@ -1,9 +1,12 @@
 //! The fault `ClockStep`, which sets a machine's wall clock wrong and later puts it right. All steps of a seed hit the
 //! same machine, because a part that is out of touch could otherwise know of two wrong clocks at once.
 
+use std::sync::Arc;
+
 use tokio::time::sleep;
 
 use super::Fault;
+use crate::clients::lifetimes::watch_across;
 use crate::os::random::{chance, millis};
 use crate::run::Run;
 use crate::trace::note;
@@ -25,9 +28,9 @@ pub(crate) fn set_wrong(run: &Run) {
     run.act(machine, Action::SetClock { error_millis });
 }
 
-pub(super) async fn step(run: &Run) {
+pub(super) async fn step(run: &Arc<Run>) {
     let machine = run.scenario.wrong_clock.machine;
-    set_wrong(run);
+    watch_across(run, || set_wrong(run)).await;
     if run.scenario.wrong_clock.comes_with_restart {
         run.shelters.strike(machine).await;
         note!("FAULT ClockStep restarts {}", run.scenario.name(machine));
@@ -37,5 +40,5 @@ pub(super) async fn step(run: &Run) {
     sleep(Fault::ClockStep.draw_length()).await;
     run.announce();
     note!("FAULT ClockStep ends");
-    run.act(machine, Action::SetClock { error_millis: 0 });
+    watch_across(run, || run.act(machine, Action::SetClock { error_millis: 0 })).await;
 }
