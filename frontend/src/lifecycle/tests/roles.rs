@@ -317,6 +317,7 @@ async fn health_checks_and_polls_are_answered_while_the_command_thread_computes(
     use tercet_proto::frontends::{PollRequest, Report};
 
     let (frontends, _workers) = start(1, |_| {}).await;
+    until(async || connect(&frontends[0]).await.answer("SET k v").await == "OK").await;
     let addresses = frontends[0].addresses;
     let checks = std::thread::spawn(move || {
         let get = |path| {
