@@ -591,7 +591,8 @@ fn role(
             let mut command = Command::new(&exe);
             command.args(&args).arg("--exit-with-parent");
             settings.pass_to(command.as_std_mut());
-            command.stdin(Stdio::piped()).process_group(0);
+            command.stdin(Stdio::piped());
+            death::in_own_session(&mut command);
             death::with_parent(&mut command, Signal::SIGKILL);
             command
         }),

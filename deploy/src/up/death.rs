@@ -36,3 +36,12 @@ pub(super) fn with_parent(command: &mut Command, signal: Signal) {
 
 #[cfg(not(target_os = "linux"))]
 pub(super) fn with_parent(_command: &mut Command, _signal: Signal) {}
+
+/// Starts the child in a session of its own, which a Ctrl-C at the terminal does not reach.
+///
+/// A process group would do for that. But Linux may divide the processors evenly between sessions, and each process of
+/// PostgreSQL starts one. In a common session, all frontends and workers together would weigh as much as one vacuum.
+pub(super) fn in_own_session(command: &mut Command) {
+    // SAFETY: setsid is async-signal-safe, and the closure allocates nothing.
+    unsafe { command.pre_exec(|| Ok(nix::unistd::setsid().map(drop)?)) };
+}
