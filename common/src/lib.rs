@@ -19,6 +19,7 @@ pub mod damage;
 pub mod detector;
 mod encoding;
 pub mod eviction;
+pub mod jobs;
 pub mod key;
 pub mod listing;
 pub mod memory;

@@ -216,6 +216,15 @@ metrics! {
     READ_ONLY = Gauge "tercet_worker_read_only" [] "1 while the worker refuses writes, because its disk is full or its commits are not durable.";
 
     // Both.
+    WAIT_SECONDS = Histogram "tercet_wait_seconds" ["stage"]
+        "The longest wait in each batch, by stage (log, send_queue, writer). For the stage thread, the lateness of a frontend's timer.", SECONDS;
+    SCHEDULER_SHARE = Gauge "tercet_scheduler_share" []
+        "The share that interactive clients leave to jobs; 0 while there are no such clients, and so no limit.";
+    SCHEDULER_TARGET = Gauge "tercet_scheduler_target_seconds" [] "The delay within which a frontend tries to keep interactive commands.";
+    // Prometheus keeps the label `job` for itself.
+    JOB_STATE = Gauge "tercet_job_state" ["name", "state"] "1 while the job is in this state (running, waiting, urgent, paused).";
+    JOB_PROGRESS = Gauge "tercet_job_progress_ratio" ["name"] "The part of the job's work that is done; 0 if it is idle or has no end.";
+    JOB_TIME_LEFT = Gauge "tercet_job_time_left_seconds" ["name"] "The time that the rest of the job's work takes; 0 if there is no estimate.";
     BUILD_INFO = Gauge "tercet_build_info" ["version", "role"] "Always 1; the labels give the version and role.";
 }
 

@@ -31,6 +31,11 @@ impl Partitions {
         (0..count).map(move |nth| Self { first: id(start(nth)), last: id(start(nth + 1) - 1) })
     }
 
+    /// The number of partitions that a walk through this range has yet to finish when it is at `id`.
+    pub fn left_from(self, id: PartitionId) -> usize {
+        (self.last.index() + 1).saturating_sub(id.index())
+    }
+
     pub fn has(self, id: PartitionId) -> bool {
         (self.first..=self.last).contains(&id)
     }

@@ -116,6 +116,7 @@ Examples:
     Failover(failover::FailoverArgs),
     Shards(shards::ShardsArgs),
     Doctor(doctor::DoctorArgs),
+    Jobs(crate::jobs::JobsArgs),
     Scrub(scrub::ScrubArgs),
     Top(top::TopArgs),
     Backup(tercet_transfer::backup::BackupArgs),
@@ -315,6 +316,7 @@ mod tests {
             ("tercet healthcheck --cert c --key k", "--cert"),
             ("tercet recover --data-dir d --postgres host=/x", "--data-dir"),
             ("tercet recover --ssh-role r", "--ssh-role"),
+            ("tercet jobs resume scrub --for 1h", "--for"),
         ] {
             let error = parse_from(line.split(' ')).unwrap_err();
             assert!(

@@ -7,6 +7,7 @@
 //! | `tercet logs` | the logs of those parts |
 //! | `tercet status` | workers, ring, epoch and health of any cluster |
 //! | `tercet failover` | makes a standby the active frontend |
+//! | `tercet jobs` | lists the background work, and pauses a job |
 //! | `tercet scrub` | checks every copy, and repairs the damaged ones |
 //! | `tercet shards N` | changes the number of shards |
 //! | `tercet frontend`, `tercet worker` | the two roles, for real deployments |
@@ -52,6 +53,7 @@ mod findings;
 mod frontend;
 mod healthcheck;
 mod http;
+mod jobs;
 mod logging;
 mod logs;
 mod manual;
@@ -104,6 +106,7 @@ pub fn run() -> ExitCode {
         Command::Failover(args) => failover::run(&args).map(done),
         Command::Shards(args) => shards::run(&args).map(done),
         Command::Drain(args) => drain::run(&args),
+        Command::Jobs(args) => jobs::run(&args).map(done),
         Command::Scrub(args) => scrub::run(&args),
         Command::Doctor(args) => doctor::run(args),
         Command::Top(args) => top::run(&args).map(done),

@@ -9,11 +9,12 @@ use clap::parser::ValueSource;
 use tercet_cli::datadir::DataDir;
 
 use crate::http::base_url;
+use crate::jobs::Action;
 use crate::settings::client::Client;
 
 /// The commands that reach a frontend either through `--rest` or through a local cluster's `--data-dir`.
-const CLIENTS: [&str; 8] =
-    ["doctor", "drain", "failover", "move-frontend", "scrub", "shards", "status", "top"];
+const CLIENTS: [&str; 9] =
+    ["doctor", "drain", "failover", "jobs", "move-frontend", "scrub", "shards", "status", "top"];
 
 /// The innermost subcommand of a command line, with its options.
 struct Line<'a> {
@@ -95,6 +96,12 @@ pub(crate) fn ignored(matches: &ArgMatches) -> Option<String> {
     match line.command {
         "recover" => ignored_by_recover(&line),
         "healthcheck" => unused_tls(&line, line.text("url")?),
+        "jobs"
+            if line.has_flag("length")
+                && line.matches.get_one::<Action>("action") != Some(&Action::Pause) =>
+        {
+            Some("--for would be ignored without `pause`".to_owned())
+        }
         command if CLIENTS.contains(&command) => {
             let rest = line.text("rest")?;
             unused_tls(&line, rest).or_else(|| other_cluster(&line, rest))

@@ -224,7 +224,7 @@ fn repair(status: &ClusterStatus) -> String {
     }
 }
 
-fn or_dash(text: Option<String>) -> String {
+pub(crate) fn or_dash(text: Option<String>) -> String {
     text.unwrap_or_else(|| "–".to_owned())
 }
 

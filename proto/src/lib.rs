@@ -8,6 +8,7 @@ pub mod clock;
 pub mod codec;
 pub mod convert;
 pub mod echo;
+pub mod jobs;
 pub mod life;
 pub mod listing;
 pub mod peer;

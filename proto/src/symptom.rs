@@ -26,6 +26,6 @@ pub fn from_wire(symptoms: &[v1::Symptom]) -> Vec<Symptom> {
 
 /// Truncates a symptom's text and replaces its control characters. The text ends up in logs and terminals, and may
 /// quote the name that an SQL client has given itself.
-fn tidy(text: &str) -> String {
+pub(crate) fn tidy(text: &str) -> String {
     text.chars().take(TEXT_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }

@@ -41,6 +41,7 @@ use tercet_common::damage::Holes;
 use tercet_common::ring_register::RegisterState;
 use tercet_common::{ClusterIdentity, PARTITIONS, PartitionId, RingConfig, RowId, WorkerId};
 use tercet_proto::BATCH_BYTES_TARGET;
+use tercet_scheduler::Scheduler;
 use tokio::sync::{Notify, RwLockReadGuard, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -51,9 +52,10 @@ use self::metrics::EngineMetrics;
 pub(crate) use self::register::Refused;
 pub(crate) use self::replies::ReplyQueue;
 use crate::config::Config;
-use crate::replica::{Answer, Arrival, DamageReport, Limits, Membership, Replica, Stats};
+use crate::replica::{Answer, Arrival, CommitId, DamageReport, Limits, Membership, Replica, Stats};
 use crate::store::{
-    CommitOutcome, Counts, DamagedRow, Identity, Listing, Loaded, Page, Place, Store, StoreError, Usage,
+    CommitBatch, CommitOutcome, Counts, DamagedRow, Identity, Listing, Loaded, Page, Place, Store,
+    StoreError, Usage,
 };
 
 /// The most rows of one transaction.
@@ -73,6 +75,7 @@ pub struct Engine {
     id: WorkerId,
     cluster_id: String,
     store: Arc<dyn Store>,
+    pub(crate) scheduler: Scheduler,
     replica: Mutex<Replica>,
     /// The lock that keeps the store from being opened or closed during a call. Every store call holds it shared, and
     /// opening or closing holds it exclusively.
@@ -137,6 +140,7 @@ impl Engine {
             id: config.id.clone(),
             cluster_id: config.cluster_id.clone(),
             reply_bytes_max: config.reply_bytes_max,
+            scheduler: store.scheduler().unwrap_or_default(),
             store,
             replica: Mutex::new(Replica::new(limits)),
             gate: tokio::sync::RwLock::new(()),
@@ -217,10 +221,6 @@ impl Engine {
         let usage = self.store.usage();
         self.journal_seq.fetch_max(usage.journal_seq, Ordering::Relaxed);
         usage
-    }
-
-    pub fn publish_metrics(&self) {
-        self.metrics.publish(self.stats());
     }
 
     /// Tries once to open the store, after all calls to it have ended.
@@ -420,11 +420,20 @@ impl Engine {
         self.with(|replica| arrivals.into_iter().for_each(|arrival| replica.submit(arrival)));
     }
 
+    /// Takes the next group commit, and records how long its oldest put has waited for a writer.
+    fn begin_commit(&self, replica: &mut Replica) -> Option<(CommitId, CommitBatch)> {
+        let (id, batch) = replica.next_commit()?;
+        if let Some(arrived_us) = replica.first_arrival_us(id) {
+            self.metrics.writer_waits.record(self.now_us().saturating_sub(arrived_us) as f64 / 1e6);
+        }
+        Some((id, batch))
+    }
+
     async fn commit_until(&self, stop: &CancellationToken) {
         let mut stopped = pin!(stop.cancelled());
         loop {
             let gate = self.gate.read().await;
-            let mut next = self.with(Replica::next_commit);
+            let mut next = self.with(|replica| self.begin_commit(replica));
             while let Some((id, batch)) = next {
                 let spans = self.traces.commit(&batch);
                 let outcome = self.watched(&self.health.writes, self.store.commit(batch)).await;
@@ -432,7 +441,7 @@ impl Engine {
                 self.note("group commit", &outcome);
                 next = self.with(|replica| {
                     replica.on_commit(id, outcome);
-                    replica.next_commit()
+                    self.begin_commit(replica)
                 });
             }
             drop(gate);

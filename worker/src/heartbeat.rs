@@ -18,7 +18,7 @@ use tercet_common::metrics::{DAMAGE_FOUND, DAMAGED_PARTITIONS};
 use tercet_common::symptom::WithCauses;
 use tercet_proto::convert::partition_from_wire;
 use tercet_proto::v1::controller_client::ControllerClient;
-use tercet_proto::{life, symptom, v1};
+use tercet_proto::{jobs, life, symptom, v1};
 use tercet_tls::{Tls, grpc};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -148,6 +148,7 @@ pub(crate) async fn probe(
             beat.hears_active = heard.active.swap(false, Ordering::Relaxed);
             beat.damage = Some(damage.report(engine.damage(), usage.rebuilds));
             beat.symptoms = symptom::to_wire(symptoms.gather(found, &probed, usage, &heard.absences));
+            beat.jobs = engine.jobs().into_iter().map(jobs::to_wire).collect();
             beat.health = Some(v1::WorkerHealth {
                 database_commits: probed.is_ok(),
                 commit_micros: probed.map_or(0, |took| took.as_micros() as u64),

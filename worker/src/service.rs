@@ -315,6 +315,9 @@ impl Receiver {
                 .frontend_time
                 .note(UnixMillis(batch.frontend_time_ms), batch.frontend_time_limit_ms.map(UnixMillis));
         }
+        if let Some(share) = batch.background_share {
+            self.engine.scheduler.follow(share);
+        }
         let arrived_us = self.engine.now_us();
         let accepted = self.replies.expect(batch.requests.len());
         let mut arrivals = Vec::with_capacity(accepted);

@@ -20,6 +20,7 @@ use crate::support::{Cluster, DEADLINE, alone, within};
 /// Panels and annotations with a query that this run leaves empty, and why.
 const MAY_BE_EMPTY: &[(&str, &str)] = &[
     ("Firing alerts", "alerts fire only after 15 seconds or more"),
+    ("Jobs", "idle jobs are left out"),
     ("Limits in use", "maxmemory is not set"),
 ];
 

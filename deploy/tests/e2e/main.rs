@@ -26,6 +26,7 @@ mod healing;
 mod health;
 mod hostile;
 mod image;
+mod jobs;
 mod json;
 mod large;
 mod libraries;

@@ -15,6 +15,7 @@ use tercet_coordinator::api::{Found, Op, OpError, ReadLevel, ReadOp};
 use tercet_coordinator::locking::ask;
 use tercet_core::transactions::record::Position;
 use tercet_core::transactions::tap::Taken;
+use tercet_scheduler::{Scheduler, Step};
 
 use super::{Cluster, scan};
 
@@ -199,10 +200,15 @@ impl Source for ClusterSource {
         Box::pin(async { self.cluster()?.transactor.applied().await })
     }
 
-    fn list(&self, from: RowId) -> Answer<'_, (Vec<Key>, Option<RowId>)> {
+    fn scheduler(&self) -> Scheduler {
+        self.cluster.upgrade().map(|cluster| cluster.hub.scheduler().clone()).unwrap_or_default()
+    }
+
+    fn list(&self, from: RowId, step: &Step) -> Answer<'_, (Vec<Key>, Option<RowId>)> {
+        let limit = step.size(PAGE_KEYS);
         Box::pin(async move {
             let databases = Databases { first: Database::ZERO, last: Database::MEDIA_TYPES };
-            let page = scan::copies(&*self.cluster()?, from, PAGE_KEYS, databases, ReadLevel::Quorum).await?;
+            let page = scan::copies(&*self.cluster()?, from, limit, databases, ReadLevel::Quorum).await?;
             Ok((page.rows.into_iter().map(|row| row.key).collect(), page.next))
         })
     }

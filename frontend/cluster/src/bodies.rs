@@ -25,12 +25,12 @@ use tercet_core::{
     Completion, Group, Lacking, Moved, Packing, Payload, ReadDone, Replicas, Transfer, WorkerIx,
 };
 use tercet_proto::v1;
+use tercet_scheduler::Job;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::Cluster;
-use crate::pace::Pace;
 
 /// The maximum number of pieces that one transfer has in flight to or from one worker.
 const PIECES_AHEAD: usize = 3;
@@ -60,9 +60,6 @@ pub(super) struct Bodies {
     lagging: Arc<Semaphore>,
     pieces_fetched: AtomicU64,
     pieces_given: AtomicU64,
-    /// The number of operations that the frontend has answered, whatever their size. [`Pace`]
-    /// watches it to notice that other commands are running.
-    answered: AtomicU64,
     uploads: Mutex<HashSet<UploadName>>,
     /// One lock for each collection that is being fetched and decoded, so that concurrent readers
     /// wait instead of repeating the work.
@@ -96,7 +93,6 @@ impl Bodies {
             lagging: Arc::new(Semaphore::new(fetched_kib_max / 2)),
             pieces_fetched: AtomicU64::new(0),
             pieces_given: AtomicU64::new(0),
-            answered: AtomicU64::new(0),
             uploads: Mutex::default(),
             opening: Mutex::default(),
             cluster,
@@ -114,13 +110,6 @@ impl Bodies {
 
     pub(super) fn pieces_moved(&self) -> u64 {
         self.pieces_fetched.load(Ordering::Relaxed) + self.pieces_given.load(Ordering::Relaxed)
-    }
-
-    /// Returns the pacer for one transfer of a body. Bodies of collections and of hidden keys, such
-    /// as the transaction log, are never slowed down, because small commands wait for them.
-    fn pace(&self, key: &Key, body: Body) -> Pace<'_> {
-        static NOBODY: AtomicU64 = AtomicU64::new(0);
-        Pace::new(if body.id.is_log() || key.database().is_hidden() { &NOBODY } else { &self.answered })
     }
 
     /// Marks the upload of a body to a worker as under way. Returns `None` if it is under way
@@ -151,7 +140,6 @@ impl Bodies {
 
     /// Delivers a completion, first fetching the value's bytes if the read needs them.
     pub(super) fn deliver(&self, completion: Completion) {
-        self.answered.fetch_add(1, Ordering::Relaxed);
         match (completion, self.cluster.upgrade()) {
             (Completion::Read { done, result: Ok(Some(found)), whole: true, .. }, Some(cluster))
                 if found.row.content.body().is_some() =>
@@ -288,11 +276,19 @@ impl Cluster {
         true
     }
 
+    /// Returns how many pieces a transfer of this body has in flight. Bodies of collections and of hidden keys, such
+    /// as the transaction log, do not yield to clients, because small commands wait for them.
+    fn pieces_ahead(&self, key: &Key, body: Body) -> usize {
+        let is_awaited = body.id.is_log() || key.database().is_hidden();
+        let window = self.hub.scheduler().window(Job::LargeValues).filter(|_| !is_awaited);
+        window.map_or(PIECES_AHEAD, |window| (window as usize).clamp(1, PIECES_AHEAD))
+    }
+
     /// Sends a worker all pieces of a body. Returns whether that succeeded.
     async fn give(&self, worker: WorkerIx, key: &Key, body: Body, supply: Supply) -> bool {
-        let (pace, source) = (self.bodies.pace(key, body), Source::default());
-        let piece = |nth| pace.run(self.give_piece(worker, key, body, nth, &supply, &source));
-        let mut pieces = stream::iter(0..body.pieces()).map(piece).buffer_unordered(PIECES_AHEAD);
+        let (ahead, source) = (self.pieces_ahead(key, body), Source::default());
+        let piece = |nth| self.give_piece(worker, key, body, nth, &supply, &source);
+        let mut pieces = stream::iter(0..body.pieces()).map(piece).buffer_unordered(ahead);
         while let Some(given) = pieces.next().await {
             if !given {
                 return false;
@@ -356,14 +352,14 @@ impl Cluster {
         let memory = self.bodies.reserve(range.len(), self.config.slow_timeout).await?;
         let first = u32::try_from(range.start / PIECE_BYTES).unwrap_or(u32::MAX);
         let end = u32::try_from(range.end.div_ceil(PIECE_BYTES)).unwrap_or(u32::MAX);
-        let (pace, source) = (self.bodies.pace(key, body), Source::default());
+        let (ahead, source) = (self.pieces_ahead(key, body), Source::default());
         let pieces = stream::iter(first..end).map(|nth| {
             let piece = piece_bytes(body, nth);
             let wanted = range.start.max(piece.start)..range.end.min(piece.end);
             let within = wanted.start - piece.start..wanted.end - piece.start;
-            pace.run(self.fetch_piece(key, body, nth, within, &source))
+            self.fetch_piece(key, body, nth, within, &source)
         });
-        let mut pieces = std::pin::pin!(pieces.buffered(PIECES_AHEAD));
+        let mut pieces = std::pin::pin!(pieces.buffered(ahead));
         let mut bytes = Vec::with_capacity(range.len());
         while let Some(piece) = pieces.next().await {
             bytes.extend_from_slice(&piece?.data);

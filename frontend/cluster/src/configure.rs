@@ -87,7 +87,8 @@ impl Cluster {
             }
             let peer = roster.add(|ix| {
                 let seed = self.me.0.wrapping_add(u64::from(ix)) | 1;
-                let link = Link::new(ix, member.id.clone(), self.config.cluster_secret.clone(), seed);
+                let (secret, scheduler) = (self.config.cluster_secret.clone(), self.hub.scheduler().clone());
+                let link = Link::new(ix, member.id.clone(), secret, scheduler, seed);
                 link.limit_queues(self.config.memory.transit_bytes);
                 Peer::new(ix, member.id.clone(), &member.uuid, link)
             });

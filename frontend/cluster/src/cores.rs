@@ -226,6 +226,7 @@ impl Cluster {
             self.instruments.completions(completions, now - self.origin, left);
         }
         self.instruments.calls(ended);
+        self.healing.time_calls(ended, now - self.origin);
         if counts.expired > 0 {
             self.expired_keys.fetch_add(counts.expired, Ordering::Relaxed);
         }

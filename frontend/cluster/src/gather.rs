@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use tercet_common::breaker::BreakerState;
+use tercet_common::jobs::JobStatus;
 use tercet_common::quorum::majority;
 use tercet_common::ring_config::Assignment;
 use tercet_common::symptom::Symptom;
@@ -84,6 +85,7 @@ pub(super) fn status(cluster: &Cluster) -> ClusterStatus {
         ready: cluster.is_recovered() && survey.partitions.unavailable == 0 && stall.is_none(),
         stalls: stall.into_iter().collect(),
         symptoms: members.workers.iter().flat_map(symptoms).collect(),
+        jobs: Some(jobs(cluster, &members)),
         conditions: None,
         epoch: config.map_or(0, |config| config.epoch.0),
         incarnation: format!("{:016x}", cluster.me.0),
@@ -115,6 +117,16 @@ pub(super) fn status(cluster: &Cluster) -> ClusterStatus {
             )
             .collect(),
     }
+}
+
+/// Lists this frontend's jobs, and those of the workers that are not dead.
+fn jobs(cluster: &Cluster, members: &MembersView) -> Vec<JobStatus> {
+    let name = cluster.config.name.clone().or_else(|| cluster.config.advertise.clone());
+    let name = name.unwrap_or_else(|| cluster.membership.reached_at().to_string());
+    let mut jobs = tercet_coordinator::jobs::list(cluster.hub.scheduler(), &name);
+    let workers = members.workers.iter().filter(|worker| worker.health != Health::Dead);
+    jobs.extend(workers.flat_map(|worker| &worker.seen).flat_map(|seen| &seen.jobs).cloned());
+    jobs
 }
 
 fn symptoms(worker: &WorkerView) -> impl Iterator<Item = Symptom> {

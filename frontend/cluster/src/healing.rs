@@ -17,9 +17,11 @@ use tercet_common::{Epoch, Key, PartitionId, Partitions, RowId, WorkerId};
 use tercet_coordinator::engine::Settling;
 use tercet_coordinator::status::{HealingStatus, RingStatus};
 use tercet_coordinator::{DrainError, OpError};
-use tercet_core::{Counts, WorkerIx};
+use tercet_core::{CallKind, CallOutcome, Counts, Ended, WorkerIx};
+use tercet_healing::slowness::Slowness;
 use tercet_healing::throttle::Throttle;
 use tercet_healing::tombstones::Tombstones;
+use tercet_scheduler::{Backlog, Job};
 use tokio::sync::{mpsc, oneshot};
 
 use self::own_copies::OwnCopies;
@@ -72,6 +74,19 @@ pub struct Healing {
     collection: Mutex<Throttle>,
     /// The throttle for the backlog of expired keys.
     expiry: Mutex<Throttle>,
+    slowness: Mutex<Slowness>,
+}
+
+impl Cluster {
+    /// Tells the scheduler what a job has left to do in this shard.
+    fn report(&self, job: Job, backlog: Backlog) {
+        self.hub.scheduler().report(job, self.partitions.first.get(), backlog);
+    }
+
+    /// The workers that commit much more slowly than the others.
+    fn slow_workers(&self) -> Vec<WorkerIx> {
+        self.healing.slowness.lock().slow_workers(self.origin.elapsed())
+    }
 }
 
 impl Healing {
@@ -91,6 +106,7 @@ impl Healing {
             tombstones: Mutex::new(Tombstones::new(shard)),
             collection: Mutex::default(),
             expiry: Mutex::default(),
+            slowness: Mutex::default(),
         }
     }
 
@@ -117,6 +133,15 @@ impl Healing {
             let mut throttle = self.expiry.lock();
             throttle.added += expiring;
             throttle.removed += expired;
+        }
+    }
+
+    /// Notes how long a worker took to commit, if these calls show it. They mostly come from one batch of replies.
+    pub(crate) fn time_calls(&self, ended: &[Ended], now: Duration) {
+        if let Some(put) =
+            ended.iter().find(|call| call.kind == CallKind::Put && call.outcome == CallOutcome::Ok)
+        {
+            self.slowness.lock().put_ended(put.worker, put.took, now);
         }
     }
 

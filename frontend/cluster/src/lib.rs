@@ -21,7 +21,6 @@ mod health;
 mod inspect;
 mod instruments;
 mod lease;
-mod pace;
 mod pages;
 mod pending_requests;
 mod reach;

@@ -11,6 +11,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use metrics::{Counter, Gauge};
 use parking_lot::{Mutex, RwLock};
@@ -18,19 +19,22 @@ use tercet_common::{Ballot, Key, PartitionId, VectorClock, WorkerId, metrics as 
 use tercet_coordinator::api::{Coordinator, OpError, ReadLevel};
 use tercet_core::{Missed, WorkerIx};
 use tercet_healing::positions::Standing;
+use tercet_scheduler::Job;
 
 use crate::Cluster;
 
 /// The maximum number of missed keys that the repair queue holds for one worker. [`KEY_BYTES_MAX`]
 /// limits their total size.
-const KEYS_MAX: usize = 200_000;
+pub(crate) const KEYS_MAX: usize = 200_000;
 const KEY_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The interval at which the repair queues are checked for work.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// The number of keys that one round of repair takes from a worker's queue. Only [`AT_ONCE`] of
-/// them are repaired concurrently, to leave capacity for clients.
+/// The number of keys that one round of repair takes from a worker's queue. Each step of the
+/// scheduler repairs [`AT_ONCE`] of them.
 const ROUND: usize = 512;
 const AT_ONCE: usize = 16;
+/// The most steps of one round that are under way, which bounds the memory of the values that they read.
+const STEPS_AT_ONCE: usize = 4;
 
 #[derive(Default)]
 struct Backlog {
@@ -262,26 +266,27 @@ pub(crate) async fn run(cluster: &Cluster, coordinator: Coordinator) {
             for (partition, (ballot, clock)) in flushes {
                 cluster.repair_flush(worker as WorkerIx, partition, ballot, clock);
             }
-            let reads = keys.into_iter().map(|key| {
-                let read = coordinator.read(key.clone(), ReadLevel::All);
-                async move { (key, read.await) }
-            });
-            let failed: Vec<_> = stream::iter(reads)
-                .buffer_unordered(AT_ONCE)
-                .filter_map(|(key, result)| async move {
-                    // A damaged key is not queued again, because only a scrub can repair it.
-                    result
-                        .err()
-                        .filter(|error| *error != OpError::Damaged)
-                        .map(|_| (worker as WorkerIx, Missed::Key(key)))
-                })
-                .collect()
-                .await;
+            let steps =
+                Vec::from_iter(keys.chunks(AT_ONCE).map(|keys| repair_keys(cluster, &coordinator, keys)));
+            let failed = stream::iter(steps).buffer_unordered(STEPS_AT_ONCE).concat().await.into_iter();
+            let failed = failed.map(|key| (worker as WorkerIx, Missed::Key(key))).collect();
             if let Some(queue) = cluster.repairs() {
                 queue.repaired(worker, failed);
             }
         }
     }
+}
+
+/// Repairs keys in one step, and returns those to be tried again. A damaged key is not among them, because only a scrub
+/// can repair it.
+async fn repair_keys(cluster: &Cluster, coordinator: &Coordinator, keys: &[Key]) -> Vec<Key> {
+    let _step = cluster.hub.scheduler().step(Job::Repair).await;
+    let reads = Vec::from_iter(keys.iter().map(|key| coordinator.read(key.clone(), ReadLevel::All)));
+    let outcomes = keys.iter().zip(join_all(reads).await);
+    outcomes
+        .filter(|(_, read)| !matches!(read, Ok(_) | Err(OpError::Damaged)))
+        .map(|(key, _)| key.clone())
+        .collect()
 }
 
 #[cfg(test)]

@@ -114,7 +114,9 @@ mod tests {
 
     fn add(roster: &Roster, id: &str, uuid: &str) -> WorkerIx {
         let id = WorkerId::new(id).unwrap();
-        roster.add(|ix| Peer::new(ix, id.clone(), uuid, Link::new(ix, id.clone(), None, 1))).ix
+        roster
+            .add(|ix| Peer::new(ix, id.clone(), uuid, Link::new(ix, id.clone(), None, Default::default(), 1)))
+            .ix
     }
 
     #[test]

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use parking_lot::{MappedMutexGuard, Mutex};
 use smallvec::SmallVec;
-use tercet_common::{Content, Database, Key, KeyFilter, PartitionId, Row, UnixMillis};
+use tercet_common::{Content, Database, Key, KeyFilter, PartitionId, Row, UnixMillis, metrics as m};
 use tercet_coordinator::api::{Coordinator, Loading, OpError, RowId};
 use tercet_coordinator::locking::{self, ask};
 use tercet_coordinator::transaction::{Intent, Locked, Need};
@@ -21,6 +21,7 @@ use tercet_core::transactions::tap::Taken;
 use tercet_core::transactions::{Cores, Event, ExpiryTimes, LogLimits, Selection, Transactions, Unapplied};
 use tercet_core::{Core, FlushDone};
 use tercet_os::fail_stop::or_abort;
+use tercet_scheduler::{Backlog, Job};
 use tokio::sync::{Notify, mpsc};
 
 use super::{CORES_MAX, Cluster, Formed};
@@ -444,9 +445,13 @@ impl Cluster {
         *self.transactor.transactions.lock() = Some(transactions);
         let (mut events, mut was_alone) = (Vec::new(), true);
         let mut timer = std::pin::pin!(tokio::time::sleep_until(self.origin.into()));
+        let (log_waits, mut keys_left) = (m::WAIT_SECONDS.histogram(&["log"]), 0);
         self.refresh();
         loop {
+            let had_keys_left = keys_left > 0;
+            let checkpoint_window = self.hub.scheduler().window(Job::Checkpoint);
             let next = self.with_transactions(|transactions, cores| {
+                transactions.limit_checkpoints(checkpoint_window);
                 events
                     .drain(..)
                     .chain(std::iter::from_fn(|| inbox.try_recv().ok()))
@@ -459,8 +464,19 @@ impl Cluster {
                 if transactions.awaits_release() {
                     self.archive.hurry();
                 }
+                if let Some(wait) = transactions.take_log_wait() {
+                    log_waits.record(wait);
+                }
+                keys_left = transactions.checkpoint_keys_left();
                 transactions.next_timer()
             });
+            if had_keys_left || keys_left > 0 {
+                self.hub.scheduler().report(
+                    Job::Checkpoint,
+                    self.partitions.first.get(),
+                    Backlog::of(keys_left),
+                );
+            }
             let due = next.flatten().map(|at| tokio::time::Instant::from(self.origin + at));
             if due.is_some_and(|due| due <= tokio::time::Instant::now()) {
                 tokio::task::yield_now().await;

@@ -85,14 +85,6 @@ impl Cluster {
         }
     }
 
-    /// Whether clients are active, so that healing should leave them most of the time. The sweeper's deletions
-    /// count too, which slows healing down but never stops it.
-    pub(crate) fn has_clients(&self) -> bool {
-        /// The rate from which clients count as active, even at a moment when no operation is in flight.
-        const ACTIVE_OPERATIONS_PER_SECOND: u64 = 200;
-        self.load() > 0 || self.operations_per_second() >= ACTIVE_OPERATIONS_PER_SECOND
-    }
-
     pub(crate) fn operations_per_second(&self) -> u64 {
         self.traffic.per_second.load(Ordering::Relaxed)
     }

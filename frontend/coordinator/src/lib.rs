@@ -17,6 +17,7 @@ pub mod gated;
 pub mod health;
 pub mod hedge;
 pub mod inspect;
+pub mod jobs;
 pub mod locking;
 #[cfg(any(test, feature = "testing"))]
 pub mod memory;

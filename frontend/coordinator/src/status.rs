@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use tercet_common::WorkerId;
+use tercet_common::jobs::JobStatus;
 use tercet_common::key::SLOTS;
 pub use tercet_common::status::{ArchiveStatus, Health, RefusedWorker};
 use tercet_common::symptom::Symptom;
@@ -64,6 +65,9 @@ pub struct ClusterStatus {
     /// The state of admission for reads and for writes. The gateway fills it in.
     #[serde(default)]
     pub pressure: Vec<Pressure>,
+    /// The jobs of the active frontends and of the workers. It is `None` in a status from release 0.6 or earlier.
+    #[serde(default)]
+    pub jobs: Option<Vec<JobStatus>>,
     /// The symptoms that frontends and workers have reported about themselves. [`Self::judged`] turns them into
     /// conditions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

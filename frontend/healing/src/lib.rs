@@ -27,7 +27,6 @@ pub mod collect;
 pub mod compare;
 pub mod copy;
 pub mod delta;
-pub mod duty_cycle;
 pub mod expired;
 pub mod in_doubt;
 pub mod instruments;
@@ -35,6 +34,7 @@ pub mod positions;
 pub mod rotation;
 pub mod schedule;
 pub mod scrub;
+pub mod slowness;
 mod stretch;
 pub mod sweeping;
 #[cfg(test)]

@@ -11,10 +11,9 @@
 //!                          there are some whose replicas have started since
 //! ```
 //!
-//! More urgent kinds go first. A partition has one task at a time, and a worker only a few of each [`Group`]. While
-//! clients are active, a worker has fewer still, because a command waits behind every message of a task that is ahead
-//! of it. Collections are exempt from that, since they must keep up with those clients' deletions. A failed task is
-//! retried with exponential backoff.
+//! More urgent kinds go first. A partition has one task at a time, and a worker only a few of each [`Group`]. A scrub
+//! that can wait is the exception: it may take minutes, so it keeps only other scrubs out of its partition. A failed
+//! task is retried with exponential backoff. How fast the tasks run beside clients is up to the scheduler.
 
 #[cfg(test)]
 mod tests;
@@ -146,9 +145,8 @@ const URGENT: usize = 2;
 /// copy is part of a planned change, and can wait.
 const PLANNED: usize = 2;
 /// After the routine comparison of a partition with a restarted replica, the next one waits this many times as
-/// long as that one took. [`PAUSE_FACTOR_BESIDE_CLIENTS`] applies instead while clients are active.
+/// long as that one took.
 const PAUSE_FACTOR: u32 = 4;
-const PAUSE_FACTOR_BESIDE_CLIENTS: u32 = 32;
 /// The most tasks of [`Kind::Scrub`] that run at once. They mostly pause while clients are active, so they have this
 /// limit of their own, and do not count against a worker's tasks.
 const SCRUBS_AT_ONCE: usize = 4;
@@ -165,9 +163,6 @@ pub struct Tuning {
     /// [`URGENT`] and [`PLANNED`] change both for copies.
     pub at_once: usize,
     pub at_once_per_worker: usize,
-    /// The limit for each worker while clients are active. It binds copies, comparisons and repairs of damage.
-    /// [`URGENT`] and [`PLANNED`] change it too, so that planned copies leave room for urgent ones.
-    pub at_once_beside_clients: usize,
     /// Time between two routine comparisons. Comparing the whole ring takes 1024 times as long.
     pub routine_every: Duration,
     /// No routine comparison begins before this time.
@@ -213,7 +208,9 @@ struct Place {
     /// The partition's replicas, including both sides of a ring change. It is empty until they are known.
     workers: Vec<WorkerIx>,
     joint: bool,
-    busy: bool,
+    /// The kind of the task that has the partition. It is never [`Kind::Scrub`], which sets `is_scrubbed` instead.
+    busy: Option<Kind>,
+    is_scrubbed: bool,
     /// Whether the partition's collection waits for a replica that is behind.
     is_held: bool,
     compared: Option<Duration>,
@@ -261,7 +258,8 @@ pub struct Schedule {
     waiting: BTreeMap<(Kind, Work), Waiting>,
     /// The running tasks, indexed by their [`Group`].
     running: [Running; 3],
-    has_clients: bool,
+    /// The kinds of which no task begins.
+    paused: Vec<Kind>,
     syncing: bool,
     /// The number of running tasks of [`Kind::Scrub`].
     scrubs: usize,
@@ -280,7 +278,7 @@ impl Schedule {
             places: (0..PARTITIONS).map(|_| Place::default()).collect(),
             waiting: BTreeMap::new(),
             running: Default::default(),
-            has_clients: false,
+            paused: Vec::new(),
             syncing: false,
             scrubs: 0,
             next_routine: Duration::ZERO,
@@ -301,9 +299,9 @@ impl Schedule {
         self.waiting.extract_if(copies, |(_, work), _| is_void(work)).for_each(drop);
     }
 
-    /// Notes whether clients are active. That lowers the limits for tasks that begin later, and stops no running one.
-    pub fn set_has_clients(&mut self, has_clients: bool) {
-        self.has_clients = has_clients;
+    /// Sets the kinds of which no further task begins. Running tasks go on, since they keep others from their partitions.
+    pub fn pause(&mut self, kinds: Vec<Kind>) {
+        self.paused = kinds;
     }
 
     pub fn copy(&mut self, partition: PartitionId, joining: WorkerIx) {
@@ -332,7 +330,7 @@ impl Schedule {
     pub fn started(&mut self, worker: WorkerIx) {
         for partition in self.partitions_of(worker) {
             let place = &mut self.places[partition.index()];
-            (place.compared, place.outdated) = (None, place.busy);
+            (place.compared, place.outdated) = (None, place.busy.is_some());
         }
         // Begin with the first of them now.
         self.next_routine = Duration::ZERO;
@@ -366,9 +364,11 @@ impl Schedule {
         }
     }
 
-    /// Whether the partition's collection, if one waits, is [held back](Self::hold_collections).
+    /// Whether the partition's collection, if one waits, is [held back](Self::hold_collections), or kept out by a
+    /// task of another kind.
     pub fn is_held(&self, partition: PartitionId) -> bool {
-        self.places[partition.index()].is_held
+        let place = &self.places[partition.index()];
+        place.is_held || place.busy.is_some_and(|kind| kind != Kind::Collect)
     }
 
     /// Schedules a scrub of a partition that a heartbeat, received at `heard`, reports as damaged. A report from too
@@ -403,7 +403,10 @@ impl Schedule {
     /// called for each waiting task.
     pub fn next(&mut self, now: Duration, usable: impl Fn(WorkerIx) -> bool) -> Option<Task> {
         // Sorted by kind first.
-        let ready = self.waiting.iter().filter(|(_, waiting)| waiting.not_before <= now);
+        let ready = self
+            .waiting
+            .iter()
+            .filter(|((kind, _), waiting)| waiting.not_before <= now && !self.paused.contains(kind));
         let mut startable = ready
             .filter(|((kind, work), _)| {
                 (*kind != Kind::Scrub || self.scrubs < SCRUBS_AT_ONCE) && self.may_begin(*work, &usable)
@@ -429,14 +432,13 @@ impl Schedule {
         if let Some(place) = work.partition().map(|partition| &self.places[partition.index()]) {
             let copies = matches!(work, Work::Copy { .. });
             let is_held = place.is_held && work.group() == Group::Collections;
-            if place.busy || place.workers.is_empty() || place.joint != copies || is_held {
+            let is_taken = place.busy.is_some() || place.is_scrubbed && matches!(work, Work::Scrub { .. });
+            if is_taken || place.workers.is_empty() || place.joint != copies || is_held {
                 return false;
             }
         }
         let workers = self.workers_of(work);
-        let Tuning { at_once, at_once_per_worker: each, at_once_beside_clients, .. } = self.tuning;
-        let yields = self.has_clients && work.group() != Group::Collections;
-        let each = if yields { each.min(at_once_beside_clients) } else { each };
+        let Tuning { at_once, at_once_per_worker: each, .. } = self.tuning;
         let (at_once, each) = match work {
             Work::Copy { .. } if workers.iter().all(|worker| usable(*worker)) => {
                 (at_once.div_ceil(PLANNED), each.div_ceil(PLANNED))
@@ -461,7 +463,10 @@ impl Schedule {
     /// Returns the next routine comparison, if one is due: that of the partition which was compared longest ago.
     /// Partitions that were never compared take turns, however often their replicas restart.
     fn routine(&self, now: Duration, usable: &impl Fn(WorkerIx) -> bool) -> Option<Work> {
-        if self.routine_runs || now < self.next_routine.max(self.tuning.first_routine) {
+        if self.routine_runs
+            || self.paused.contains(&Kind::Routine)
+            || now < self.next_routine.max(self.tuning.first_routine)
+        {
             return None;
         }
         let ring =
@@ -493,7 +498,10 @@ impl Schedule {
         self.scrubs += usize::from(kind == Kind::Scrub);
         self.running_mut(work).add(&workers);
         if let Some(partition) = work.partition() {
-            self.places[partition.index()].busy = true;
+            match kind {
+                Kind::Scrub => self.places[partition.index()].is_scrubbed = true,
+                _ => self.places[partition.index()].busy = Some(kind),
+            }
         }
         self.syncing |= work == Work::Delta;
         if kind == Kind::Routine {
@@ -510,13 +518,16 @@ impl Schedule {
         self.scrubs -= usize::from(task.kind == Kind::Scrub);
         if let Some(partition) = task.work.partition() {
             let place = &mut self.places[partition.index()];
-            place.busy = false;
-            let outdated = std::mem::take(&mut place.outdated);
+            match task.kind {
+                Kind::Scrub => place.is_scrubbed = false,
+                _ => place.busy = None,
+            }
+            let outdated = task.kind != Kind::Scrub && std::mem::take(&mut place.outdated);
             if task.kind == Kind::Routine {
                 self.routine_runs = false;
                 if place.compared.is_none() {
-                    let factor = if self.has_clients { PAUSE_FACTOR_BESIDE_CLIENTS } else { PAUSE_FACTOR };
-                    self.next_routine = self.next_routine.min(now + factor * now.saturating_sub(task.began));
+                    self.next_routine =
+                        self.next_routine.min(now + PAUSE_FACTOR * now.saturating_sub(task.began));
                 }
             }
             if how == Ended::Done && matches!(task.work, Work::Compare { .. }) && !outdated {

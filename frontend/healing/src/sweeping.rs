@@ -31,16 +31,6 @@ const CROWDED_KEYS: usize = EXPIRED_ROWS_MAX / 2;
 /// The fewest expired keys that a page must have for its lag to count. A few keys are no backlog, however old they
 /// are.
 const BACKLOG_KEYS_MIN: usize = 128;
-/// The number of tombstones that are put at once while the sweeper keeps up. It is high enough for them to share
-/// commits.
-const PUTS_AT_ONCE_MIN: usize = 128;
-const PUTS_AT_ONCE_MAX: usize = 1_024;
-/// One collection loads the workers about as much as this many puts that are under way.
-const PUTS_PER_COLLECTION: usize = 64;
-/// The most collections that a patient sweeper has under way to keep its schedule.
-const PATIENT_COLLECTIONS_AT_ONCE: usize = 8;
-/// The sweeper's concurrency doubles each time that its lag grows by this much.
-const DOUBLING_LAG: Duration = Duration::from_secs(4);
 
 /// Whether expired keys may wait for a cheaper deletion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -151,12 +141,6 @@ impl Urgency {
         let room = 2.0 * (1.0 - triage.fullest as f64 / CROWDED_KEYS as f64);
         by_keys.min(PATIENT_ROUND_MAX.mul_f64(share(partitions))).mul_f64(room.clamp(0.0, 1.0))
     }
-
-    /// Returns the most batches that a sweeper that is `lag` behind collects at once.
-    pub fn collections_at_once(self, lag: Duration) -> usize {
-        let by_lag = puts_at_once(lag) / PUTS_PER_COLLECTION;
-        if self == Self::Patient { by_lag.max(PATIENT_COLLECTIONS_AT_ONCE) } else { by_lag }
-    }
 }
 
 /// How far the sweeper is behind, by the pages of its present and its previous round.
@@ -218,11 +202,6 @@ fn median_wait(rows: &[Row], now: UnixMillis) -> Duration {
 
 fn is_same_partition(one: &Row, other: &Row) -> bool {
     one.key.partition() == other.key.partition()
-}
-
-/// Returns how many tombstones a sweeper that is `lag` behind puts at once.
-pub fn puts_at_once(lag: Duration) -> usize {
-    ((PUTS_AT_ONCE_MIN as f64 * lag.div_duration_f64(DOUBLING_LAG).exp2()) as usize).min(PUTS_AT_ONCE_MAX)
 }
 
 #[cfg(test)]
@@ -397,17 +376,13 @@ mod tests {
     }
 
     #[test]
-    fn the_share_grows_with_the_lag_of_most_keys() {
+    fn the_lag_is_that_of_most_keys_if_they_are_many() {
         for (keys, age_seconds, expected) in
-            [(500, 0, (128, 2)), (500, 8, (512, 8)), (500, 86_400, (1_024, 16)), (50, 86_400, (128, 2))]
+            [(500, 0, 0), (500, 8, 8), (500, 86_400, 86_400), (50, 86_400, 0)]
         {
             let rows = [vec![row(-1_000 * age_seconds); keys], vec![row(-1_000_000); 10]].concat();
             let lag = Urgency::Timely.lag(&rows, UnixMillis(0)).highest();
-            assert_eq!(
-                (puts_at_once(lag), Urgency::Timely.collections_at_once(lag)),
-                expected,
-                "{keys} keys, {age_seconds} s"
-            );
+            assert_eq!(lag.as_secs(), expected, "{keys} keys, {age_seconds} s");
         }
     }
 }

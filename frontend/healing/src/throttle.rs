@@ -39,6 +39,8 @@ pub struct Throttle {
     /// The size of the backlog as a multiple of its limit; zero if slower writers would not help. Throttling begins
     /// above one.
     pub backlog: f64,
+    /// Whether a slow worker sets the pace of the work. The backlog then makes the work urgent, but slows no writer.
+    pub is_hindered: bool,
     added_per_second: f64,
     removed_per_second: f64,
     /// The current pause per kibibyte written. It is zero, or between [`PAUSE_MIN`] and [`PAUSE_MAX`].
@@ -51,6 +53,12 @@ impl Throttle {
         self.pause
     }
 
+    /// How urgent the background work is, from 0 to 1. It is 1 whenever the backlog steers the pause, because the work's
+    /// rate is then taken for all that it can do.
+    pub fn urgency(&self) -> f64 {
+        (self.backlog / if self.pause.is_zero() { 1.0 } else { BACKLOG_MIN }).min(1.0)
+    }
+
     /// Adjusts the pause. Call it once a second.
     pub fn adjust(&mut self) {
         let (added, removed) = (std::mem::take(&mut self.added), std::mem::take(&mut self.removed));
@@ -58,7 +66,7 @@ impl Throttle {
         self.removed_per_second += SMOOTHING * (removed as f64 - self.removed_per_second);
         let is_steered = self.backlog > if self.pause.is_zero() { 1.0 } else { BACKLOG_MIN };
         // Slower writers do not help work that has stalled.
-        let pause = if is_steered && removed > 0 {
+        let pause = if is_steered && removed > 0 && !self.is_hindered {
             let added_per_removed = (1.0 + STEEPNESS * (1.0 - self.backlog)).max(ADDED_PER_REMOVED_MIN);
             let excess = self.added_per_second / (added_per_removed * self.removed_per_second);
             let change = excess.powf(SMOOTHING).clamp(1.0 / CHANGE_MAX, CHANGE_MAX);

@@ -43,6 +43,7 @@ use tercet_common::memory::MemoryLimits;
 use tercet_common::message::KNOWS_BLOOM_FILTERS;
 use tercet_common::symptom::BackgroundWork;
 use tercet_common::{Key, UnixMillis};
+use tercet_scheduler::Scheduler;
 
 pub use self::announcement::{Announcement, Unblocked};
 use self::changes::Changes;
@@ -70,6 +71,7 @@ pub struct Hub {
 struct Shared {
     memory: OnceLock<MemoryLimits>,
     background: BackgroundWork,
+    scheduler: Scheduler,
     changes: Changes,
     replication_offset: ReplicationOffset,
     channels: Channels,
@@ -119,6 +121,10 @@ impl Hub {
 
     pub fn background(&self) -> &BackgroundWork {
         &self.shared.background
+    }
+
+    pub fn scheduler(&self) -> &Scheduler {
+        &self.shared.scheduler
     }
 
     /// The queue from which search indexes and followers read the writes.

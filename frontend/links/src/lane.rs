@@ -60,13 +60,15 @@ pub(super) enum Due {
 pub(super) struct SendQueue {
     /// Requests for the next batch.
     ready: Batch,
+    /// When the oldest request in `ready` arrived that a client may await.
+    ready_since: Option<Instant>,
     /// The puts that are held back so that the worker can commit more of them together.
     held: Batch,
     held_bytes: usize,
     /// When the oldest held put arrived.
     held_since: Option<Instant>,
-    /// Whether at least one held put is not deferred, so that somebody awaits its reply.
-    wanted: bool,
+    /// When the oldest held put arrived that is not deferred, so that somebody awaits its reply.
+    wanted_since: Option<Instant>,
     /// The request id of the last put that was released for sending, until it is answered. New puts are held meanwhile.
     unanswered: Option<u64>,
     bytes: usize,
@@ -90,10 +92,13 @@ impl SendQueue {
             return Err(Full);
         }
         self.bytes += weight;
+        if !matches!(request, ReplicaRequest::Put { .. } | ReplicaRequest::Sync(_)) {
+            self.ready_since.get_or_insert(now);
+        }
         match request {
             ReplicaRequest::Put { .. } => {
                 self.held_since.get_or_insert(now);
-                self.wanted |= !deferred;
+                self.wanted_since = self.wanted_since.or((!deferred).then_some(now));
                 self.held_bytes += weight;
                 self.held.push((id, request));
             }
@@ -114,7 +119,13 @@ impl SendQueue {
             true => self.ready = std::mem::take(&mut self.held),
             false => self.ready.append(&mut self.held),
         }
-        (self.held_bytes, self.held_since, self.wanted) = (0, None, false);
+        self.ready_since = self.ready_since.into_iter().chain(self.wanted_since).min();
+        (self.held_bytes, self.held_since, self.wanted_since) = (0, None, None);
+    }
+
+    /// Returns how long the oldest awaited request has waited, if there is one. Call it after [`Self::take`].
+    pub(super) fn take_wait(&mut self, now: Instant) -> Option<Duration> {
+        self.ready_since.take().map(|since| now.saturating_duration_since(since))
     }
 
     /// Returns when the sending task must check the queue again, and remembers the result for [`Self::is_due_earlier`].
@@ -146,19 +157,19 @@ impl SendQueue {
     }
 
     fn hold_max(&self) -> Duration {
-        if self.wanted { HOLD_MAX } else { DEFERRED_HOLD_MAX }
+        if self.wanted_since.is_some() { HOLD_MAX } else { DEFERRED_HOLD_MAX }
     }
 
     /// Whether the held puts may be sent: one is awaited and no earlier put is unanswered, or they fill a batch, or
     /// they have waited long enough.
     fn may_go(&self, now: Instant) -> bool {
         let is_over = self.held_since.is_some_and(|since| now >= since + self.hold_max());
-        let (puts, bytes) = match self.wanted {
+        let (puts, bytes) = match self.wanted_since.is_some() {
             true => (PUTS_ENOUGH, PUT_BYTES_ENOUGH),
             false => (DEFERRED_PUTS_ENOUGH, DEFERRED_BYTES_ENOUGH),
         };
         let is_enough = self.held.len() >= puts || self.held_bytes >= bytes;
-        self.wanted && self.unanswered.is_none() || is_enough || is_over
+        self.wanted_since.is_some() && self.unanswered.is_none() || is_enough || is_over
     }
 
     /// Takes all requests that may be sent, up to the limits of one message.
@@ -189,7 +200,7 @@ impl SendQueue {
             return false;
         }
         self.unanswered = None;
-        self.wanted
+        self.wanted_since.is_some()
     }
 }
 
@@ -225,6 +236,20 @@ mod tests {
 
     fn taken(waiting: &mut SendQueue, now: Instant) -> Vec<u64> {
         waiting.take(now).into_iter().map(|(id, _)| id).collect()
+    }
+
+    #[test]
+    fn a_batch_has_waited_as_long_as_its_oldest_awaited_request() {
+        let (start, ms) = (Instant::now(), Duration::from_millis);
+        let mut waiting = busy(start);
+        assert_eq!(waiting.take_wait(start), Some(ms(0)));
+        waiting.push(1, put(1), true, start).unwrap();
+        waiting.push(2, put(1), false, start + ms(1)).unwrap();
+        waiting.push(3, get(), false, start + ms(2)).unwrap();
+        for (at, ids, wait) in [(3, &[3][..], Some(1)), (9, &[1, 2], Some(8)), (9, &[], None)] {
+            assert_eq!(taken(&mut waiting, start + ms(at)), ids);
+            assert_eq!(waiting.take_wait(start + ms(at)), wait.map(ms));
+        }
     }
 
     #[test]

@@ -33,6 +33,7 @@ use tercet_proto::trace::{Span, Table};
 use tercet_proto::v1::replica_client::ReplicaClient;
 use tercet_proto::v1::{self, RequestBatch};
 use tercet_proto::{MESSAGE_BYTES_MAX, convert, life};
+use tercet_scheduler::Scheduler;
 use tercet_tls::{Tls, grpc};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -126,6 +127,8 @@ pub struct Link {
     origin: Instant,
     channel: Mutex<Option<Channel>>,
     secret: Option<Secret>,
+    /// The frontend's scheduler, whose share each batch passes on to the worker.
+    scheduler: Scheduler,
     cluster: Mutex<Option<ClusterIdentity>>,
     /// The spans of unanswered requests that are traced, by request id.
     spans: Table<u64, Vec<Span>>,
@@ -137,7 +140,13 @@ pub struct Link {
 impl Link {
     /// Creates a link to a worker, which connects once [`Link::run`] is called. `seed` seeds the jitter of the circuit
     /// breaker's backoff.
-    pub fn new(worker: WorkerIx, id: WorkerId, secret: Option<Secret>, seed: u64) -> Arc<Self> {
+    pub fn new(
+        worker: WorkerIx,
+        id: WorkerId,
+        secret: Option<Secret>,
+        scheduler: Scheduler,
+        seed: u64,
+    ) -> Arc<Self> {
         let breaker = BreakerConfig {
             failures_to_open: FAILURES_TO_OPEN,
             backoff: backoff(BREAKER_OPEN_MIN, BREAKER_OPEN_MAX),
@@ -159,6 +168,7 @@ impl Link {
             origin: Instant::now(),
             channel: Mutex::new(None),
             secret,
+            scheduler,
             cluster: Mutex::new(None),
             spans: Table::default(),
             batch_sizes: m::REPLICA_BATCH.histogram(&[&name]),
@@ -448,6 +458,7 @@ impl Link {
             traces,
             frontend_time_ms: UnixMillis::now().0,
             frontend_time_limit_ms: time::floor_limit().map(|limit| limit.0),
+            background_share: self.scheduler.share(),
         }
     }
 
@@ -573,7 +584,7 @@ mod tests {
 
     #[test]
     fn the_last_reported_availability_is_the_current_one() {
-        let link = Link::new(0, WorkerId::new("w1").unwrap(), None, 1);
+        let link = Link::new(0, WorkerId::new("w1").unwrap(), None, Scheduler::default(), 1);
         let events = Slow { link: link.clone(), believes: Mutex::default() };
         link.connected.store(true, Ordering::SeqCst);
         link.tell(&events);
@@ -583,7 +594,7 @@ mod tests {
 
     #[test]
     fn even_a_short_return_ends_an_outage() {
-        let link = Link::new(0, WorkerId::new("w1").unwrap(), None, 1);
+        let link = Link::new(0, WorkerId::new("w1").unwrap(), None, Scheduler::default(), 1);
         let events = Slow { link: link.clone(), believes: Mutex::default() };
         let first = link.outage().unwrap();
         link.set_healthy(true, &events);

@@ -10,8 +10,9 @@ use std::time::Instant;
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, Stream};
+use metrics::Histogram;
 use parking_lot::{Mutex, MutexGuard};
-use tercet_common::ReplicaRequest;
+use tercet_common::{ReplicaRequest, metrics as m};
 use tokio::time::Sleep;
 
 use super::lane::{Batch, Due, Full, SendQueue};
@@ -56,7 +57,8 @@ impl Outbox {
     pub(super) fn open(self: &Arc<Self>) -> Batches {
         self.close();
         let timer = Box::pin(tokio::time::sleep_until(Instant::now().into()));
-        Batches { outbox: self.clone(), number: self.0.lock().stream, timer, idle_wait: None }
+        let wait_seconds = m::WAIT_SECONDS.histogram(&["send_queue"]);
+        Batches { outbox: self.clone(), number: self.0.lock().stream, timer, idle_wait: None, wait_seconds }
     }
 
     pub(super) fn push(
@@ -102,13 +104,14 @@ pub(super) struct Batches {
     timer: Pin<Box<Sleep>>,
     /// The wait for other tasks to add their requests, while a batch that is due is delayed for that.
     idle_wait: Option<BoxFuture<'static, ()>>,
+    wait_seconds: Histogram,
 }
 
 impl Stream for Batches {
     type Item = Batch;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Batch>> {
-        let Self { outbox, number, timer, idle_wait } = self.get_mut();
+        let Self { outbox, number, timer, idle_wait, wait_seconds } = self.get_mut();
         loop {
             if let Some(idle_wait) = idle_wait {
                 ready!(idle_wait.poll_unpin(cx));
@@ -125,7 +128,13 @@ impl Stream for Batches {
             let waits = std::mem::take(&mut state.expects_more_requests) && !has_waited;
             match due {
                 Due::Now if waits => *idle_wait = Some(Box::pin(tercet_os::idle::wait_for_idle_threads())),
-                Due::Now => return Poll::Ready(Some(state.waiting.take(now))),
+                Due::Now => {
+                    let batch = state.waiting.take(now);
+                    if let Some(wait) = state.waiting.take_wait(now) {
+                        wait_seconds.record(wait);
+                    }
+                    return Poll::Ready(Some(batch));
+                }
                 Due::Never => return Poll::Pending,
                 Due::At(at) => {
                     drop(state);

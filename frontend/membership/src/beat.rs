@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use http::uri::Authority;
+use tercet_common::jobs::JobStatus;
 use tercet_common::message::KNOWS_IDENTITY;
 use tercet_common::release::{self, TooOld};
 use tercet_common::ring::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, VIRTUAL_NODES_MAX};
@@ -14,7 +15,7 @@ use tercet_common::ring_change::Space;
 use tercet_common::symptom::Symptom;
 use tercet_common::worker_id::InvalidWorkerId;
 use tercet_common::{Epoch, PARTITIONS, PartitionId, RingConfig, WorkerId};
-use tercet_proto::{symptom, v1};
+use tercet_proto::{jobs, symptom, v1};
 
 /// The maximum length of a worker's uuid or version string in a heartbeat, in bytes.
 pub const TEXT_BYTES_MAX: usize = 64;
@@ -42,6 +43,7 @@ pub struct Beat {
     pub version: String,
     pub report: Report,
     pub symptoms: Vec<Symptom>,
+    pub jobs: Vec<JobStatus>,
 }
 
 /// Identifies a worker's data (the uuid), and one start of a worker process over that data (the boot generation).
@@ -186,6 +188,7 @@ impl Beat {
             virtual_nodes: message.virtual_nodes,
             version: message.version,
             symptoms: symptom::from_wire(&message.symptoms),
+            jobs: jobs::from_wire(&message.jobs, &message.worker_id),
             report: Report {
                 database_commits: health.database_commits,
                 commit_micros: health.commit_micros,
@@ -255,6 +258,7 @@ impl Beat {
             virtual_nodes: 128,
             version: "1".to_owned(),
             symptoms: Vec::new(),
+            jobs: Vec::new(),
             report: Report { database_commits: true, ..Report::default() },
         }
     }

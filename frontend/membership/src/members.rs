@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tercet_common::detector::{Detector, DetectorConfig, Transition, Verdict};
+use tercet_common::jobs::JobStatus;
 use tercet_common::ring_proposer::Voter;
 pub use tercet_common::status::Health;
 use tercet_common::symptom::Symptom;
@@ -101,6 +102,7 @@ pub struct Seen {
     pub version: String,
     pub report: Report,
     pub symptoms: Vec<Symptom>,
+    pub jobs: Vec<JobStatus>,
     /// The time from the worker's last heartbeat to the moment at which the view was taken.
     pub age: Duration,
     /// The time of the worker's last heartbeat, by this frontend's wall clock.
@@ -547,6 +549,7 @@ impl Members {
                 version: e.beat.version.clone(),
                 report: e.beat.report,
                 symptoms: e.beat.symptoms.clone(),
+                jobs: e.beat.jobs.clone(),
                 age: self.detector.age(id, now).unwrap_or_default(),
                 last_beat: e.last_beat,
             }),

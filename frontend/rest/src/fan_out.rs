@@ -22,7 +22,7 @@ use super::observe::Endpoint;
 use super::problem::{Kind, Problem};
 use super::subrequest::{Envelope, Forwarder, Subrequest};
 use super::v1::{batch, keys, resume};
-use super::{App, listing, path, scrub, upstash};
+use super::{App, jobs, listing, path, scrub, upstash};
 
 /// How long a status request waits for a leader. After that, the frontend shows the cluster as it sees it.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -85,6 +85,7 @@ pub(super) async fn serve(
         E::Elements => path::key(Database::ZERO, path::segment(target, 3)?)?.partition(),
         E::List => listing::partition_of_cursor(target),
         E::AdminScrub => scrub::partition(target)?,
+        E::AdminJobs => return jobs::serve_sharded(&sharded).await,
         E::Worker => return listing::sharded::serve(sharded).await,
         E::Batch => return batch::sharded::serve(&sharded).await,
         E::Upstash => return upstash::sharded::serve(sharded).await,

@@ -21,6 +21,7 @@ pub(super) fn collect(app: &App) {
         }
     }
     let hub = app.gateway.hub();
+    tercet_coordinator::jobs::publish(hub.scheduler());
     for (label, kind) in [("channel", Kind::Channel), ("pattern", Kind::Pattern), ("shard", Kind::Shard)] {
         m::PUBSUB_CHANNELS.gauge(&[label]).set(hub.channels().count(kind) as f64);
     }

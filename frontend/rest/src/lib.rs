@@ -24,6 +24,7 @@ mod gauges;
 mod headers;
 mod help;
 mod idempotency;
+mod jobs;
 mod json;
 mod kv;
 mod listing;

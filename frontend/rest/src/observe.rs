@@ -31,6 +31,7 @@ pub(super) enum Endpoint {
     AdminStatus,
     AdminDrain,
     AdminFailover,
+    AdminJobs,
     AdminScrub,
     AdminShards,
     Help,
@@ -39,7 +40,7 @@ pub(super) enum Endpoint {
 }
 
 impl Endpoint {
-    const ALL: [(Self, &'static str); 23] = [
+    const ALL: [(Self, &'static str); 24] = [
         (Self::Get, "v1_get"),
         (Self::Put, "v1_put"),
         (Self::Delete, "v1_delete"),
@@ -59,6 +60,7 @@ impl Endpoint {
         (Self::AdminStatus, "admin_status"),
         (Self::AdminDrain, "admin_drain"),
         (Self::AdminFailover, "admin_failover"),
+        (Self::AdminJobs, "admin_jobs"),
         (Self::AdminScrub, "admin_scrub"),
         (Self::AdminShards, "admin_shards"),
         (Self::Help, "help"),

@@ -11,7 +11,7 @@ use utoipa::OpenApi;
 use super::problem::ProblemDocument;
 use super::v1::elements::{documents, hashes, lists, sets, streams, zsets};
 use super::v1::{batch, changes, keys, list};
-use super::{App, frontends, help, idempotency, kv, listing, scrub, upstash, workers};
+use super::{App, frontends, help, idempotency, jobs, kv, listing, scrub, upstash, workers};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -38,7 +38,7 @@ use super::{App, frontends, help, idempotency, kv, listing, scrub, upstash, work
         kv::read, kv::write, kv::delete, listing::list, workers::list, workers::drain, workers::stay,
         help::index, help::healthz, help::readyz, help::metrics, help::admin_status, frontends::failover,
         frontends::reshard,
-        scrub::scrub,
+        scrub::scrub, jobs::pause, jobs::resume,
     ),
     components(schemas(ProblemDocument)),
 )]
@@ -177,6 +177,7 @@ fn path_parameter(name: &str) -> Value {
             ("From 0; negative ones count from the end.", json!({"type": "integer", "format": "int64"}))
         }
         "entry" => ("The entry's id.", json!({"type": "string", "pattern": "^[0-9]+-[0-9]+$"})),
+        "name" => ("The job's name, such as `scrub`.", text),
         "id" => ("The worker's name.", text),
         _ => ("Any bytes, percent-encoded.", text),
     };

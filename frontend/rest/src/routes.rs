@@ -23,7 +23,9 @@ use super::problem::{Kind, Problem};
 use super::subrequest::{Forwarder, SubrequestContext};
 use super::v1::elements::{documents, hashes, lists, sets, streams, zsets};
 use super::v1::{batch, changes, keys, list};
-use super::{App, fan_out, frontends, help, kv, listing, openapi, page, scrub, stated, upstash, workers};
+use super::{
+    App, fan_out, frontends, help, jobs, kv, listing, openapi, page, scrub, stated, upstash, workers,
+};
 
 #[rustfmt::skip] // A table.
 fn routes() -> Vec<(&'static str, Endpoint, MethodRouter<Arc<App>>)> {
@@ -67,6 +69,7 @@ fn routes() -> Vec<(&'static str, Endpoint, MethodRouter<Arc<App>>)> {
         ("/metrics", E::Metrics, get(help::metrics)),
         ("/admin/status", E::AdminStatus, get(help::admin_status)),
         ("/admin/failover", E::AdminFailover, post(frontends::failover)),
+        ("/admin/jobs/{name}/pause", E::AdminJobs, post(jobs::pause).delete(jobs::resume)),
         ("/admin/scrub", E::AdminScrub, post(scrub::scrub)),
         ("/admin/shards", E::AdminShards, post(frontends::reshard)),
         ("/admin/workers/{id}/drain", E::AdminDrain, post(workers::drain).delete(workers::stay)),

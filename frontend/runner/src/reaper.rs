@@ -4,13 +4,14 @@
 //! reading every hash. A hidden key records that field expiry has been used; without that key, the hashes are
 //! not read.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use tercet_commands::{Call, KeyUse, Lookup, Reply, hash};
-use tercet_common::{Content, DataType, Database, KeyFilter, PartitionId, UnixMillis};
+use tercet_common::{Content, DataType, Database, KeyFilter, PartitionId, Partitions, UnixMillis};
 use tercet_coordinator::{Accuracy, Coordinator, OpError, RowId};
 use tercet_core::transactions::names;
+use tercet_scheduler::{Backlog, Job};
 use tokio::time::sleep;
 
 use super::Failure;
@@ -21,9 +22,6 @@ const RETRY_MILLIS: i64 = 5_000;
 /// The pause before a search for hashes with expiring fields, and between attempts at one of its steps.
 const SEARCH_DELAY: Duration = Duration::from_secs(1);
 const PAGE_KEYS: usize = 100;
-/// The length of the pause after each page of the search for hashes with expiring fields, as a multiple of
-/// the time that the page took.
-const PAUSE_FACTOR: u32 = 4;
 
 /// Removes expired hash fields, and rebuilds their schedule when needed, until the future is dropped.
 pub async fn run(coordinator: Coordinator) {
@@ -92,7 +90,8 @@ async fn search_page(
     database: Database,
     from: RowId,
 ) -> Result<Option<RowId>, OpError> {
-    let began = Instant::now();
+    let backlog = Backlog::of(Partitions::ALL.left_from(from.partition));
+    let _step = coordinator.hub().scheduler().next_step(Job::FieldSearch, 0, || backlog).await;
     let filter = KeyFilter { database, data_type: Some(DataType::Hash), ..KeyFilter::default() };
     let page = coordinator.keys(from, PAGE_KEYS, filter).await?;
     for listed in page.keys {
@@ -102,7 +101,6 @@ async fn search_page(
             return Err(error);
         }
     }
-    sleep(began.elapsed() * PAUSE_FACTOR).await;
     Ok(page.next)
 }
 

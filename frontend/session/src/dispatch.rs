@@ -19,6 +19,7 @@ use tercet_coordinator::{Coordinator, OpError};
 use tercet_hub::Caller;
 use tercet_proto::trace;
 use tercet_runner::{Failure, Pending, SizeLimits};
+use tercet_scheduler::Scheduler;
 
 use self::stages::{Admitted, Attempt, Stop};
 use super::access::guard;
@@ -184,6 +185,16 @@ pub struct Permit {
     _hold: Option<ShardHold>,
     _operation: Reserved,
     _turn: Option<Arc<Turn>>,
+    _timer: Option<DelayTimer>,
+}
+
+/// Tells the scheduler, when it is dropped, the delay of an interactive request that began at this time.
+struct DelayTimer(Scheduler, Instant);
+
+impl Drop for DelayTimer {
+    fn drop(&mut self) {
+        self.0.answered(self.1.elapsed());
+    }
 }
 
 impl Dispatcher {
@@ -276,8 +287,9 @@ impl Dispatcher {
         command: &mut Command,
         cx: &mut Context<'_>,
     ) -> Poll<Result<Permit, Failure>> {
-        let deadline = command.resume();
-        let attempt = Attempt { entry, command, replay: None, deadline, now: Instant::now() };
+        let (deadline, now) = (command.resume(), Instant::now());
+        let keys = entry.key_places(command.words.len()).count();
+        let attempt = Attempt { entry, command, replay: None, deadline, now };
         let admitted = match self.decide(attempt, &(), cx) {
             Ok(admitted) => admitted,
             Err(Stop::Refuse(error)) => return Poll::Ready(Err(error)),
@@ -290,6 +302,9 @@ impl Dispatcher {
             _operation: std::mem::take(&mut self.operations),
             _turn: admitted.turn,
             _hold: admitted.hold,
+            _timer: self
+                .is_interactive(entry, keys, now)
+                .then(|| DelayTimer(self.gateway.hub().scheduler().clone(), now)),
         }))
     }
 
@@ -492,11 +507,23 @@ impl Dispatcher {
             }
             _ => call.started_at.elapsed(),
         };
+        if call.disposition == Disposition::Ran
+            && !matches!(answer, Err(Failure::Op(_)))
+            && call.entry.is_some_and(|entry| self.is_interactive(entry, call.keys, call.started_at))
+        {
+            self.gateway.hub().scheduler().answered(took);
+        }
         match answer {
             _ if call.disposition == Disposition::Queued => {}
             Ok(reply) => self.count(call, reply, took),
             Err(failure) => self.count(call, &Reply::Error(failure.line()), took),
         }
+    }
+
+    /// Whether the delay of a command with this many keys steers the scheduler. Commands over all keys, such as SCAN, take
+    /// long by themselves.
+    fn is_interactive(&self, entry: &Entry, keys: usize, started_at: Instant) -> bool {
+        uses_data(entry) && (keys > 0 || !entry.is_data()) && self.turns.is_interactive(started_at)
     }
 
     fn count(&self, call: &Call, reply: &Reply, took: Duration) {

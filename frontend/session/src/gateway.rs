@@ -122,7 +122,7 @@ impl Gateway {
             indexes: Indexes::new(config.clone(), coordinator.clone()),
             source: Source::new(coordinator.clone(), config.follower_backlog_bytes),
             site: Site::new(coordinator.clone()),
-            admission: Admission::new(),
+            admission: Admission::new(coordinator.hub().scheduler()),
             memory: Budget::within(config.operation_bytes_max, &config.memory.headroom),
             operations: Budget::new(config.operations_max),
             clients_max: config.clients_max.into(),

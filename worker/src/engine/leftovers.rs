@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Epoch, PartitionId};
+use tercet_scheduler::Job;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
@@ -17,10 +18,8 @@ use crate::replica::{Membership, Role};
 
 /// The time for which the ring configuration must stay unchanged before the rows of former partitions are deleted.
 const REST: Duration = Duration::from_secs(60);
-/// The most leftover rows that one statement deletes. `PAUSE_FACTOR` is the pause after each statement, as a multiple
-/// of its duration.
+/// The most leftover rows that one statement deletes.
 const ROWS_MAX: usize = 1_000;
-const PAUSE_FACTOR: u32 = 4;
 
 /// The time for which a [`Confirmation`] stays valid. Each heartbeat reply of the active frontend replaces it.
 const CONFIRMATION_AGE_MAX: Duration = Duration::from_secs(30);
@@ -82,13 +81,12 @@ impl Engine {
     async fn drop_leftovers(&self, number: Epoch) -> bool {
         let mut rows = 0;
         let is_done = loop {
-            let began = Instant::now();
-            match self.drop_some_leftovers(number).await {
+            let step = self.scheduler.step(Job::Purge).await;
+            match self.drop_some_leftovers(number, step.size(ROWS_MAX)).await {
                 Some(0) => break true,
                 Some(more) => rows += more,
                 None => break false,
             }
-            tokio::time::sleep(began.elapsed() * PAUSE_FACTOR).await;
         };
         if rows > 0 {
             info!(rows, "deleted the rows of partitions that moved to other workers");
@@ -98,7 +96,7 @@ impl Engine {
 
     /// Deletes one batch and returns its size; `None` after an error or a new configuration, and if all
     /// that is left is unconfirmed.
-    async fn drop_some_leftovers(&self, number: Epoch) -> Option<u64> {
+    async fn drop_some_leftovers(&self, number: Epoch, rows_max: usize) -> Option<u64> {
         // Block new configurations, which might assign these partitions here again.
         let _register = self.register.lock().await;
         let membership = self.with(|replica| replica.membership().clone());
@@ -112,7 +110,7 @@ impl Engine {
             return is_all.then_some(0);
         }
         let _gate = self.pass().ok()?;
-        let outcome = self.store.drop_leftovers(partitions.clone(), ROWS_MAX).await;
+        let outcome = self.store.drop_leftovers(partitions.clone(), rows_max).await;
         // Even a failed statement may have deleted rows.
         self.with(|replica| replica.dropped(&partitions));
         self.health.background.note("deleting leftovers", outcome).filter(|rows| *rows > 0 || is_all)

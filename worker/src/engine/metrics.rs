@@ -2,9 +2,35 @@
 
 use metrics::{Counter, Gauge, Histogram};
 use tercet_common::ReplicaReply;
+use tercet_common::jobs::{self, JobStatus};
 use tercet_common::metrics as all;
+use tercet_scheduler::{Job, JobState};
 
+use super::Engine;
 use crate::replica::{Answer, Op, Stats};
+
+impl Engine {
+    /// Sets the gauges, for a request for the metrics.
+    pub fn publish_metrics(&self) {
+        self.metrics.publish(self.stats());
+        all::SCHEDULER_SHARE.gauge(&[]).set(self.scheduler.share().unwrap_or(0.0));
+        jobs::publish(Job::ALL.into_iter().filter(|job| job.runs_in_workers()).map(Job::name), &self.jobs());
+    }
+
+    /// Lists the jobs that have work. None of a worker's can be paused.
+    pub(crate) fn jobs(&self) -> Vec<JobStatus> {
+        let status = |state: JobState| JobStatus {
+            name: state.job.name().to_owned(),
+            part: self.id.to_string(),
+            percent_done: state.progress.map(|done| (done * 100.0) as u32),
+            seconds_left: state.time_left.map(|left| left.as_secs_f64().ceil() as u64),
+            waits_for: state.waits_for.map(str::to_owned),
+            urgent: state.is_urgent,
+            pause_seconds_left: None,
+        };
+        self.scheduler.jobs().into_iter().map(status).collect()
+    }
+}
 
 #[derive(Clone, Copy)]
 enum ReplyLabel {
@@ -41,6 +67,7 @@ pub(super) struct EngineMetrics {
     /// The counters of answered requests, indexed by [`Op`] and then by [`ReplyLabel`].
     requests: [[Counter; 3]; Op::ALL.len()],
     request_seconds: [Histogram; Op::ALL.len()],
+    pub(super) writer_waits: Histogram,
     queued_writes: Gauge,
     queued_reads: Gauge,
     cache_hits: Counter,
@@ -60,6 +87,7 @@ impl EngineMetrics {
                 ReplyLabel::ALL.map(|outcome| all::WORKER_REQUESTS.counter(&[op.label(), outcome.label()]))
             }),
             request_seconds: Op::ALL.map(|op| all::WORKER_REQUEST_SECONDS.histogram(&[op.label()])),
+            writer_waits: all::WAIT_SECONDS.histogram(&["writer"]),
             queued_writes: all::WORKER_QUEUE.gauge(&["commit"]),
             queued_reads: all::WORKER_QUEUE.gauge(&["read"]),
             cache_hits: all::CACHE_READS.counter(&["hit"]),
@@ -91,7 +119,7 @@ impl EngineMetrics {
         }
     }
 
-    pub(super) fn publish(&self, stats: Stats) {
+    fn publish(&self, stats: Stats) {
         self.queued_writes.set(stats.waiting_writes as f64);
         self.queued_reads.set(stats.waiting_reads as f64);
         self.cache_hits.absolute(stats.cache_hits);

@@ -213,6 +213,12 @@ impl Replica {
         Some((id, batch))
     }
 
+    /// Returns the arrival time of the oldest put in a commit that is under way.
+    pub fn first_arrival_us(&self, id: CommitId) -> Option<u64> {
+        let writers = self.commits.get(&id)?.taken.keys.iter().flat_map(|write| &write.writers);
+        writers.map(|writer| writer.ticket.arrived_us).min()
+    }
+
     /// Converts a queued write for the store.
     fn write_of(&self, KeyWrite { row_id, row, .. }: &KeyWrite) -> Write {
         let lower = |stored: Option<Arc<Row>>| {

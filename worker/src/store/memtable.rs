@@ -190,7 +190,13 @@ impl Memtable {
 
     /// Whether the memtable or the redo log is so large that rows must be applied without delay.
     fn is_pressed(&self) -> bool {
-        self.bytes >= MEMTABLE_BYTES_MAX / 2 || self.log_bytes >= REDO_BYTES_TARGET
+        self.pressure() >= 1.0
+    }
+
+    /// The size of the memtable or of the redo log, whichever is fuller, as a multiple of that at which applying starts.
+    fn pressure(&self) -> f64 {
+        (self.bytes as f64 / (MEMTABLE_BYTES_MAX / 2) as f64)
+            .max(self.log_bytes as f64 / REDO_BYTES_TARGET as f64)
     }
 
     /// Updates the counters for a removed row.
@@ -282,10 +288,10 @@ impl Memtable {
         Some(quiet.min(oldest + AGE_MAX))
     }
 
-    /// Returns the pause to make after applying a batch, as a multiple of the batch's duration, which leaves room for
-    /// commits. It is zero while the memtable is under pressure.
-    pub(super) fn rest(&self) -> u32 {
-        if self.is_pressed() { 0 } else { 4 }
+    /// How urgently rows must be applied. It rises from 0 when the memtable comes under pressure, and reaches 1 halfway
+    /// from there to the size at which rows bypass it.
+    pub(super) fn urgency(&self) -> f64 {
+        (2.0 * (self.pressure() - 1.0)).clamp(0.0, 1.0)
     }
 
     /// The seq up to which a new round applies the log.
@@ -529,9 +535,9 @@ mod tests {
     fn applying_pauses_except_under_pressure() {
         let (mut table, now) = (Memtable::new(), Instant::now());
         table.insert(1, [row("a", 1)], 10, now);
-        assert!(table.rest() > 0);
+        assert!(!table.is_pressed() && table.urgency() == 0.0);
         table.insert(2, [row("b", 1)], REDO_BYTES_TARGET, now);
-        assert_eq!(table.rest(), 0);
+        assert!(table.is_pressed());
     }
 
     #[test]

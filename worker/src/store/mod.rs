@@ -41,6 +41,7 @@ use tercet_common::{
     Ballot, Body, BodyId, Checksum, Content, Database, Databases, Epoch, Key, KeyFilter, KeyHash, ListedKey,
     PartitionId, Piece, Promise, Row, Term, UnixMillis, VectorClock,
 };
+use tercet_scheduler::Scheduler;
 
 /// The stored metadata of one partition, apart from its rows.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
@@ -687,6 +688,10 @@ pub trait Store: Send + Sync + 'static {
     fn keep_promises(&self, promises: Vec<(PartitionId, Promise)>) -> BoxFuture<'_, Result<(), StoreError>>;
     /// Returns when the store is lost, even if idle, or at once if it is not open. Cancel-safe.
     fn lost(&self) -> BoxFuture<'_, ()>;
+    /// Returns the scheduler of the store's background work, if it has any. The rest of the worker shares it.
+    fn scheduler(&self) -> Option<Scheduler> {
+        None
+    }
     /// Returns the store's resource usage. It must be cheap, because it is called for every heartbeat.
     fn usage(&self) -> Usage {
         Usage::default()

@@ -82,7 +82,7 @@ async fn each_frontend_hears_the_latest_time_that_any_has_stated() {
         let requests = vec![v1::Request { id: 0, op: None }];
         let frontend_time_limit_ms = Some(frontend_time_ms + 3_600_000);
         let batch =
-            v1::RequestBatch { requests, traces: Vec::new(), frontend_time_ms, frontend_time_limit_ms };
+            v1::RequestBatch { requests, frontend_time_ms, frontend_time_limit_ms, ..Default::default() };
         stream.requests.send(batch).await.unwrap();
         stream.replies.next().await.unwrap().unwrap().frontend_time_ms
     };

@@ -9,7 +9,8 @@ use tercet_common::{Content, Database, Key, KeyHash, PartitionId, RowId, UnixMil
 use tercet_core::op::{OpError, ReadLevel};
 use tercet_core::transactions::names::{self, Names};
 use tercet_core::transactions::record::Redo;
-use tokio::time::{Instant, sleep};
+use tercet_scheduler::{Backlog, Job, Step};
+use tokio::time::Instant;
 
 use super::Shipper;
 use super::pieces::Pieces;
@@ -26,9 +27,8 @@ const RESUME_POINT_INTERVAL: Duration = if cfg!(test) { Duration::ZERO } else { 
 /// The number of keys that a base backup reads concurrently. Each read brings at most a megabyte;
 /// larger values are read one at a time.
 const READS_AT_ONCE: usize = 128;
-/// The length of the pause after each page of keys, as a multiple of the time that the page took. A base
-/// backup pauses only while an earlier one is available for restores.
-const PAUSE_FACTOR: u32 = 4;
+/// The urgency of a base backup while the archive has no earlier one, and so cannot be restored.
+const FIRST_URGENCY: f64 = 0.4;
 const NO_TIME: UnixMillis = UnixMillis(0);
 
 /// The saved progress of a base backup, from which the next active frontend continues it.
@@ -113,7 +113,9 @@ impl Shipper {
                 RowId::start_of(self.names.partition())
             }
         };
-        let mut saved_at = Instant::now();
+        let (mut saved_at, scheduler, shard) =
+            (Instant::now(), self.source.scheduler(), self.names.partitions);
+        let urgency = if is_first { FIRST_URGENCY } else { 0.0 };
         loop {
             if saved_at.elapsed() >= RESUME_POINT_INTERVAL {
                 writer.end_part().await?;
@@ -125,12 +127,10 @@ impl Shipper {
                 }
                 saved_at = Instant::now();
             }
-            let began = Instant::now();
-            let Some(next) = self.copy_page(&mut writer, from, level).await? else { break };
+            let backlog = Backlog { urgency, ..Backlog::of(shard.left_from(from.partition)) };
+            let step = scheduler.next_step(Job::BaseBackup, shard.first.get(), || backlog).await;
+            let Some(next) = self.copy_page(&mut writer, from, level, step).await? else { break };
             from = next;
-            if !is_first {
-                sleep(began.elapsed() * PAUSE_FACTOR).await;
-            }
         }
         writer.end_part().await?;
         // Reads show only durable changes, so these all have their times once they are spooled.
@@ -163,11 +163,12 @@ impl Shipper {
         writer: &mut Writer<'_>,
         from: RowId,
         level: ReadLevel,
+        step: Step,
     ) -> anyhow::Result<Option<RowId>> {
         // The keys of a retired database are deleted, and any later ones are in the log.
         let retired = self.source.read(self.names.retired(), ReadLevel::Quorum, true).await?;
         let retired = record::retired(retired.as_ref().map_or(&[], Content::inline_data))?;
-        let (mut keys, next) = self.source.list(from).await?;
+        let (mut keys, next) = self.source.list(from, &step).await?;
         keys.retain(|key| match key.database() {
             Database::MEDIA_TYPES => true,
             database => !database.is_hidden() && !retired.contains(&database.get().into()),

@@ -34,6 +34,7 @@ use tercet_core::op::{OpError, ReadLevel};
 use tercet_core::transactions::names::Names;
 use tercet_core::transactions::record::Position;
 use tercet_core::transactions::tap::Taken;
+use tercet_scheduler::{Scheduler, Step};
 use tokio::sync::{Mutex, Notify, OnceCell, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -79,6 +80,11 @@ pub trait Source: Send + Sync {
         Duration::ZERO
     }
 
+    /// Returns the scheduler that paces base backups. The default one has no clients to yield to.
+    fn scheduler(&self) -> Scheduler {
+        Scheduler::default()
+    }
+
     /// Whether the workers' disks are so full that the data must not grow.
     fn are_disks_short(&self) -> bool;
 
@@ -97,9 +103,9 @@ pub trait Source: Send + Sync {
     /// replicas of its own key.
     fn checkpoint(&self) -> Answer<'_, ()>;
 
-    /// Lists one page of the shard's keys from position `from` on, including keys that only one replica has a
-    /// value for. Also returns the start of the next page, or `None` after the last.
-    fn list(&self, from: RowId) -> Answer<'_, (Vec<Key>, Option<RowId>)>;
+    /// Lists as many of the shard's keys as suit `step`, from position `from` on, including keys that only one replica
+    /// has a value for. Also returns the start of the next page, or `None` after the last.
+    fn list(&self, from: RowId, step: &Step) -> Answer<'_, (Vec<Key>, Option<RowId>)>;
 
     /// Reads the live version of a key, or `None` if the key does not exist. Unless `whole` is set, a large
     /// value may come without its bytes. While a replica is away, every `level` reads from a quorum.

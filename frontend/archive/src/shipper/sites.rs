@@ -8,6 +8,7 @@ use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Key, RowId, UnixMillis};
+use tercet_scheduler::Step;
 use tokio::time::sleep;
 
 use super::readers::{Cursor, Fingerprint, Mark, ReaderStatus, Readers, Tail};
@@ -331,7 +332,7 @@ impl Shipper {
 
     /// Lists one page of the shard's keys from position `from` on, and returns the start of the next page
     /// with it. See [`super::Source::list`].
-    pub fn list(&self, from: RowId) -> Answer<'_, (Vec<Key>, Option<RowId>)> {
-        self.source.list(from)
+    pub fn list(&self, from: RowId, step: &Step) -> Answer<'_, (Vec<Key>, Option<RowId>)> {
+        self.source.list(from, step)
     }
 }

@@ -14,6 +14,7 @@ use tercet_common::{Content, Database, Key, RowId, UnixMillis, Value};
 use tercet_core::op::{OpError, ReadLevel};
 use tercet_core::transactions::record::{Position, Redo};
 use tercet_core::transactions::tap::{Taken, Tapped};
+use tercet_scheduler::Step;
 
 use crate::shipper::{Answer, Settings, Shipper, Source, Tenure};
 use crate::{BUCKETS, Catalog, Location, Store};
@@ -125,7 +126,7 @@ impl Source for Mutex<State> {
         Box::pin(ready(Ok(())))
     }
 
-    fn list(&self, from: RowId) -> Answer<'_, (Vec<Key>, Option<RowId>)> {
+    fn list(&self, from: RowId, _: &Step) -> Answer<'_, (Vec<Key>, Option<RowId>)> {
         let mut state = self.lock();
         state.listings += 1;
         let succeeds = state.before_listing.is_none_or(|hook| hook(&mut state));

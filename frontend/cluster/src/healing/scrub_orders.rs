@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tercet_common::PartitionId;
 use tercet_coordinator::scrub::{Findings, ScrubState};
+use tercet_scheduler::Job;
 use tokio::sync::{Notify, watch};
 
 use crate::Cluster;
@@ -121,6 +122,9 @@ impl Cluster {
         let Some(group) = self.group(partition).filter(|_| self.partitions.has(partition)) else {
             return Some("this frontend does not serve the partition".to_owned());
         };
+        if self.hub.scheduler().is_paused(Job::Scrub) {
+            return Some("scrubs are paused, until `tercet jobs resume scrub`".to_owned());
+        }
         let away = group.replicas.iter().find(|worker| !self.is_available(**worker));
         let away = away.and_then(|worker| self.worker_id(*worker)).map(|worker| format!("{worker} is away"));
         away.or_else(|| group.is_joint().then(|| "the ring is changing".to_owned()))

@@ -1,23 +1,23 @@
 //! The sweeper deletes expired keys that nobody reads. See `docs/protocol/deletion.md#expiry`.
 //!
 //! Workers only list the rows whose time has passed. The owner judges each of them, and puts its tombstone. The further
-//! the sweeper is behind, the more keys it has under way, and so the larger is its share beside the clients' commands.
+//! the sweeper is behind, the more urgent it tells the scheduler it is, and so the larger is its share beside the clients' commands.
 //! If that is not enough, its [throttle](tercet_healing::throttle) slows the writers down.
 //!
 //! Where many keys of a partition have expired long ago, their versions are [collected](tercet_healing::expired) without
 //! tombstones. [`tercet_healing::sweeping`] decides which keys go that way, and the schedule that their rounds follow.
 
-use std::future::ready;
 use std::time::{Duration, Instant};
 
-use futures_util::future::{OptionFuture, join};
-use futures_util::{FutureExt, StreamExt, stream};
+use futures_util::future::{OptionFuture, join, join_all};
+use futures_util::{StreamExt, stream};
 use tercet_common::{Database, Databases, Key, PartitionId, Row, RowId, UnixMillis, time};
 use tercet_coordinator::api::ReadLevel;
 use tercet_coordinator::{Coordinator, OpError};
 use tercet_healing::Peers;
 use tercet_healing::expired::{Clocks, collect_expired};
-use tercet_healing::sweeping::{Backlog, PATIENT_ROUND_MAX, PageLag, Triage, Urgency, puts_at_once};
+use tercet_healing::sweeping::{Backlog, PATIENT_ROUND_MAX, PageLag, Triage, Urgency};
+use tercet_scheduler::{Job, Step};
 use tokio::time::{sleep, sleep_until};
 
 use crate::Cluster;
@@ -25,6 +25,11 @@ use crate::scan::expired::{self, ExpiredPage};
 
 /// The lag at which writers are throttled. The sweeper has its largest share by then.
 const LAG_MAX: Duration = Duration::from_secs(15);
+/// The time behind its schedule at which a patient sweeper has its largest share.
+const LATENESS_MAX: Duration = Duration::from_secs(4);
+/// The number of tombstones that one step puts. They share their commits, and load the workers as one collection does.
+const PUTS_PER_STEP: usize = 64;
+const STEPS_AT_ONCE_MAX: usize = 16;
 
 /// A read-only cluster sweeps only its hidden keys. It does so rarely, because the workers have to pass over all the
 /// expired keys of clients that it keeps. Only a round that has succeeded and left no rows starts this interval.
@@ -42,7 +47,6 @@ struct Sweeper<'a> {
 
 /// The sweeper's decisions about one page of expired rows.
 struct Plan {
-    urgency: Urgency,
     triage: Triage,
     /// The keys on whose versions the replicas do not agree.
     disputed: Vec<Key>,
@@ -117,7 +121,7 @@ impl Sweeper<'_> {
         if urgency == Urgency::Patient {
             self.patient_until = Instant::now() + time + PATIENT_ROUND_MAX;
         }
-        Plan { urgency, triage, disputed, lag, time }
+        Plan { triage, disputed, lag, time }
     }
 
     /// Sweeps from `from` to the end of the shard, and moves `from` along. Each page is listed once the time for the
@@ -148,27 +152,27 @@ impl Sweeper<'_> {
 
     /// Deletes the keys of a page that have really expired. Those that fail or are postponed are found again in the next
     /// round.
-    async fn delete(&mut self, Plan { urgency, triage, disputed, lag, time }: Plan) {
+    async fn delete(&mut self, Plan { triage, disputed, lag, time }: Plan) {
         let (attempted, is_crowded) = (triage.deletions(), triage.is_crowded());
         if attempted == 0 && disputed.is_empty() {
             return;
         }
         let Triage { batches, mut singles, .. } = triage;
-        let highest_lag = self.backlog.lag().max(lag.highest());
+        let urgency =
+            self.cluster.healing.expiry.lock().urgency().max(lag.highest().div_duration_f64(LAG_MAX));
         if !batches.is_empty() {
-            singles.extend(self.collect(batches, time, urgency.collections_at_once(highest_lag)).await);
+            singles.extend(self.collect(batches, time, urgency).await);
         }
 
         // A read of all replicas repairs one that has missed the deletion.
-        let is_whole = disputed.is_empty() || self.coordinator.status().partitions.under_replicated == 0;
+        let is_whole = disputed.is_empty()
+            || self.coordinator.status().partitions.under_replicated == 0
+                && self.cluster.slow_workers().is_empty();
         let repairing = if is_whole { ReadLevel::All } else { ReadLevel::Quorum };
-        let at_once = puts_at_once(highest_lag);
-        let deletions = stream::iter(singles).map(|row| self.expire(row.key, ReadLevel::Quorum));
-        let survivors: Vec<_> = deletions.buffer_unordered(at_once).filter_map(ready).collect().await;
+        let singles = singles.into_iter().map(|row| row.key).collect();
+        let survivors = self.expire_all(singles, ReadLevel::Quorum, urgency).await;
         // The lag does not cover the disputed keys, so their outcomes say nothing about it.
-        stream::iter(disputed)
-            .for_each_concurrent(at_once, |key| self.expire(key, repairing).map(drop))
-            .await;
+        self.expire_all(disputed, repairing, urgency).await;
 
         if let Some(lag) = lag.curable(attempted, &survivors) {
             self.backlog.note_page(lag, is_crowded);
@@ -178,23 +182,30 @@ impl Sweeper<'_> {
 
     /// Collects batches of old versions, which begin at even intervals within `time`. Returns the versions that need a
     /// tombstone after all.
-    async fn collect(&self, batches: Vec<Vec<Row>>, time: Duration, at_once: usize) -> Vec<Row> {
+    async fn collect(&self, batches: Vec<Vec<Row>>, time: Duration, urgency: f64) -> Vec<Row> {
         let clocks = Clocks { now: self.cluster.observe_expiry().now, spread: CLOCK_SPREAD };
         let (began, interval) = (tokio::time::Instant::now(), time / batches.len() as u32);
         let collections = stream::iter((0..).zip(batches)).map(|(nth, rows)| async move {
+            let mut urgency = urgency;
             if !interval.is_zero() {
-                sleep_until(began + interval * nth).await;
+                let due = began + interval * nth;
+                sleep_until(due).await;
+                urgency = urgency.max(due.elapsed().div_duration_f64(LATENESS_MAX));
             }
+            let _step = self.step(urgency).await;
             if time::is_disputed() { Vec::new() } else { self.collect_partition(rows, clocks).await }
         });
-        collections.buffer_unordered(at_once).concat().await
+        collections.buffer_unordered(STEPS_AT_ONCE_MAX).concat().await
     }
 
     /// Collects old versions of one partition, and returns those that need a tombstone after all.
     async fn collect_partition(&self, mut rows: Vec<Row>, clocks: Clocks) -> Vec<Row> {
         let cluster = self.cluster;
         let group = rows.first().and_then(|row| cluster.stable(row.key.partition()));
-        let group = group.filter(|group| group.replicas.iter().all(|worker| cluster.is_available(*worker)));
+        // A collection waits for every replica, while a tombstone needs only a quorum.
+        let slow = cluster.slow_workers();
+        let keeps_up = |worker: &_| cluster.is_available(*worker) && !slow.contains(worker);
+        let group = group.filter(|group| group.replicas.iter().all(keeps_up));
         let Some(group) = group.filter(|group| !cluster.is_behind(group)) else { return rows };
         cluster.remember_names(rows.iter().map(|row| &row.key));
         match Box::pin(collect_expired(cluster, &group, &rows, clocks)).await {
@@ -204,6 +215,20 @@ impl Sweeper<'_> {
             }
         }
         rows
+    }
+
+    async fn step(&self, urgency: f64) -> Step {
+        self.cluster.report(Job::Expiry, tercet_scheduler::Backlog::urgent(urgency));
+        self.cluster.hub.scheduler().step(Job::Expiry).await
+    }
+
+    /// [Expires](Self::expire) the keys in steps, and returns the partition of each one that has survived.
+    async fn expire_all(&self, keys: Vec<Key>, level: ReadLevel, urgency: f64) -> Vec<PartitionId> {
+        let steps = stream::iter(keys).chunks(PUTS_PER_STEP).map(|keys| async move {
+            let _step = self.step(urgency).await;
+            join_all(keys.into_iter().map(|key| self.expire(key, level))).await
+        });
+        steps.buffer_unordered(STEPS_AT_ONCE_MAX).concat().await.into_iter().flatten().collect()
     }
 
     /// Has the owner delete a key if it has expired. Returns the key's partition if the key has survived, because it

@@ -5,15 +5,16 @@
 //! writes are settled, or as soon as it is empty if clients are waiting for it.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::{Content, Database, Databases, Key, PartitionId, Row, UnixMillis};
+use tercet_common::{Content, Database, Databases, Key, PartitionId, Partitions, Row, UnixMillis};
 use tercet_core::op::ReadLevel;
 use tercet_core::rare::Branch;
+use tercet_scheduler::{Backlog, Job};
 use tokio::sync::oneshot;
-use tokio::time::Instant;
 
 use super::copies::with_values;
 use super::renaming::Renaming;
@@ -25,8 +26,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const PAGE_KEYS: usize = 2_000;
 /// The most deletions that are under way at once while a database is emptied.
 const AT_ONCE: usize = 500;
-/// The pause after each page in the background, as a multiple of its duration.
-const PAUSE_FACTOR: u32 = 2;
 
 /// A deletion that causes no keyspace event, and that no snapshot saves.
 struct Delete(oneshot::Sender<Result<(), OpError>>);
@@ -59,12 +58,7 @@ impl Coordinator {
         outcomes.into_iter().collect()
     }
 
-    async fn empty(
-        &self,
-        retired: &BTreeSet<Database>,
-        pause_factor: u32,
-        level: ReadLevel,
-    ) -> Result<(), OpError> {
+    async fn empty(&self, retired: &BTreeSet<Database>, level: ReadLevel) -> Result<(), OpError> {
         if mutants::on(Mutant::SpareNotEmptied) {
             return Ok(());
         }
@@ -80,20 +74,24 @@ impl Coordinator {
             .await?;
         let mut from = Some(RowId::start_of(PartitionId::MIN));
         while let Some(at) = from {
-            let began = Instant::now();
-            let page =
-                self.engine.stored.flushes.copies(at, PAGE_KEYS, Databases { first, last }, level).await?;
+            let step = self.hub().scheduler().next_step(Job::FlushedKeys, 0, || self.backlog_from(at)).await;
+            let limit = step.size(PAGE_KEYS);
+            let page = self.engine.stored.flushes.copies(at, limit, Databases { first, last }, level).await?;
             let keys =
                 page.rows.into_iter().map(|row| row.key).filter(|key| retired.contains(&key.database()));
             self.delete_stored(keys.collect()).await?;
             // Clients may be waiting for this database, but the shard is not stuck.
             self.engine.progress.begin(&[first]).succeeded();
             from = page.next;
-            if from.is_some() && pause_factor > 0 {
-                tokio::time::sleep(began.elapsed() * pause_factor).await;
-            }
         }
         Ok(())
+    }
+
+    /// Describes the emptying from `at` on. It is urgent if clients wait for a database, or for room on the disks.
+    fn backlog_from(&self, at: RowId) -> Backlog {
+        let is_awaited =
+            self.shows_retired() || self.hub().size_limit().are_disks_short.load(Ordering::Relaxed);
+        Backlog { urgency: f64::from(is_awaited), ..Backlog::of(Partitions::ALL.left_from(at.partition)) }
     }
 
     /// Whether clients could select a retired database, because it had no spare or the setting
@@ -111,7 +109,7 @@ impl Coordinator {
     pub(super) async fn empty_shown(&self) -> Result<(), OpError> {
         let shown = self.shown_retired();
         if !shown.is_empty() {
-            self.empty(&shown, 0, ReadLevel::Quorum).await?;
+            self.empty(&shown, ReadLevel::Quorum).await?;
             let mut renaming = Renaming::new(self.clone());
             renaming.layout.retired.retain(|stored| !shown.contains(stored));
             renaming.store(Vec::new()).await.map_err(CommitError::refusal)?;
@@ -161,7 +159,7 @@ impl Coordinator {
         let could_free = may_free() && (is_awaited || self.try_settle(&retired).await);
         retired.retain(|stored| could_free || !emptied.contains(stored));
         let level = if could_free && !is_awaited { ReadLevel::All } else { ReadLevel::Quorum };
-        self.empty(&retired, if is_awaited { 0 } else { PAUSE_FACTOR }, level).await?;
+        self.empty(&retired, level).await?;
         if !(could_free && may_free()) {
             emptied.append(&mut retired);
             return Ok(());

@@ -118,10 +118,19 @@ impl Ledger {
             self.saved_bytes += if row.content.is_paged() { weight.min(PART_BYTES) } else { weight };
             self.saved.push(Arc::new(Row { key: key.clone(), ..row.clone() }.detached()));
         }
-        let bytes = self.saved_bytes + self.overwritten.len() * PLACE_BYTES;
+        let bytes = self.bytes();
         if bytes > self.memory.kept_writes_bytes || !self.memory.headroom.allows(bytes) {
             self.abort("clients overwrote more than it has memory for");
         }
+    }
+
+    fn bytes(&self) -> usize {
+        self.saved_bytes + self.overwritten.len() * PLACE_BYTES
+    }
+
+    /// How urgently the snapshot must be read. That is 1 once overwritten keys take half of the memory that they may.
+    pub(super) fn urgency(&self) -> f64 {
+        (2.0 * self.bytes() as f64 / self.memory.kept_writes_bytes as f64).min(1.0)
     }
 
     /// Returns those of the listed keys that have not been written since the snapshot's moment. [`Self::page`] drops

@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tercet_common::{Database, Key, KeyFilter, ListedKey, Partitions, Row, RowId, UnixMillis};
 use tercet_core::transactions::names::Names;
+use tercet_scheduler::{Backlog, Job};
 
 use super::ledger::{Place, place_of, start_of};
 use super::{Page, Scope, Snapshot, SnapshotError};
@@ -141,10 +142,14 @@ async fn live_rows(
     snapshot: &Snapshot,
     (database, from): Place,
 ) -> Result<(Vec<Arc<Row>>, Option<Place>), OpError> {
-    let listed = coordinator.keys(from, PAGE_KEYS, KeyFilter { database, ..KeyFilter::default() }).await?;
+    let urgency = snapshot.ledger.lock().urgency();
+    let backlog = Backlog { urgency, ..Backlog::of(Partitions::ALL.left_from(from.partition)) };
+    let step = coordinator.hub().scheduler().next_step(Job::Backup, 0, || backlog).await;
+    let listed =
+        coordinator.keys(from, step.size(PAGE_KEYS), KeyFilter { database, ..KeyFilter::default() }).await?;
     let unchanged = snapshot.ledger.lock().not_overwritten(&listed.keys);
     let mut scanned = match unchanged.len() * ROWS_SCANNED_PER_READ >= listed.keys.len() {
-        true => scan_values(coordinator, database, &listed.keys).await,
+        true => scan_values(coordinator, database, &listed.keys, step.size(PAGE_BYTES)).await,
         false => HashMap::new(),
     };
     let reads = stream::iter(unchanged).map(|key| {
@@ -160,7 +165,7 @@ async fn live_rows(
     let (mut rows, mut bytes) = (Vec::new(), 0);
     while let Some(row) = reads.try_next().await? {
         let Some(row) = row else { continue };
-        if bytes >= PAGE_BYTES {
+        if bytes >= step.size(PAGE_BYTES) {
             return Ok((rows, Some(place_of(&coordinator.listing_numbering(), &row.key))));
         }
         bytes += row.content.data_len();
@@ -182,11 +187,12 @@ async fn scan_values(
     coordinator: &Coordinator,
     database: Database,
     mut listed: &[ListedKey],
+    bytes_max: usize,
 ) -> HashMap<Key, Row> {
     let (mut rows, mut bytes) = (HashMap::new(), 0);
     while let Some(&ListedKey { place: (partition, hash), .. }) = listed.first()
         && let Some(&ListedKey { place: (last, _), .. }) = listed.last()
-        && bytes < PAGE_BYTES
+        && bytes < bytes_max
         && let Ok(page) =
             coordinator.current_rows(RowId { partition, hash }, last, listed.len(), database).await
     {

@@ -16,18 +16,18 @@ use super::working_set::{Entry, EntryId, Logged};
 use super::{Cores, Transactions};
 use crate::rare::Branch;
 
-/// The bytes of values that a checkpoint has in flight. Clients' puts wait behind them.
-const WINDOW_BYTES: usize = 512 * 1024;
-/// The bytes of values that a checkpoint has in flight while clients wait for it, or while the next
-/// segment is half full already. Larger commits cost the workers less for each key.
-const HURRIED_WINDOW_BYTES: usize = 4 * WINDOW_BYTES;
+/// The most bytes of values that a checkpoint has in flight. Larger commits cost the workers less for each key, but
+/// clients' puts wait behind them.
+const WINDOW_BYTES: usize = 2 * 1024 * 1024;
+/// The bytes of a checkpoint's window for each step that the scheduler allows it.
+const STEP_BYTES: usize = WINDOW_BYTES / 16;
 
 /// The fewest bytes of a checkpoint's window that one key's put counts for. [`SHARE_MAX`] is the most.
-const SHARE_MIN: usize = WINDOW_BYTES / 192;
-const SHARE_MAX: usize = WINDOW_BYTES / 8;
+const SHARE_MIN: usize = WINDOW_BYTES / 768;
+const SHARE_MAX: usize = WINDOW_BYTES / 32;
 /// The bytes of a checkpoint's window that the put of a paged value counts for. The value's size does not
 /// matter, because only its changes are written.
-const PAGED_SHARE: usize = WINDOW_BYTES / 32;
+const PAGED_SHARE: usize = WINDOW_BYTES / 128;
 
 /// The part of the transaction log between two checkpoints, with everything that must be kept until it is
 /// trimmed.
@@ -143,9 +143,25 @@ impl Transactions {
             || self.now >= began_at + self.limits.segment_age_max
     }
 
-    fn window_bytes(&self) -> usize {
-        let is_next_near = 2 * self.segment.weight >= self.limits.segment_max;
-        if is_next_near || self.barriers.want_checkpoint() { HURRIED_WINDOW_BYTES } else { WINDOW_BYTES }
+    /// Returns the number of keys whose puts the running checkpoint has yet to begin.
+    pub fn checkpoint_keys_left(&self) -> usize {
+        self.checkpoint.as_ref().map_or(0, |it| it.segment.keys.len().saturating_sub(it.begun))
+    }
+
+    /// Sets the scheduler's window for checkpoints. `None`, as at the start, lets them go as fast as they can.
+    pub fn limit_checkpoints(&mut self, window: Option<f64>) {
+        self.checkpoint_window = window;
+    }
+
+    /// Returns the bytes that this checkpoint may have in flight. It does not yield if somebody waits for it. Otherwise
+    /// it gets more than the scheduler's window as far as it falls behind the writers, which it should outrun by two to
+    /// one. So its work stays even, and the delay that it causes slows down the bulk writers who made that work.
+    fn window_bytes(&self, checkpoint: &Checkpoint) -> usize {
+        let is_awaited = self.is_closing || self.barriers.want_checkpoint();
+        let Some(steps) = self.checkpoint_window.filter(|_| !is_awaited) else { return WINDOW_BYTES };
+        let applied = checkpoint.progress() * checkpoint.segment.weight as f64;
+        let behind = (self.segment.weight as f64 - applied / 2.0) / self.limits.segment_max as f64;
+        WINDOW_BYTES.min((steps * STEP_BYTES as f64).max(behind * WINDOW_BYTES as f64) as usize)
     }
 
     /// Whether [`Self::drive_checkpoint`] can begin or advance a checkpoint at once.
@@ -156,8 +172,11 @@ impl Transactions {
         }
         let Some(checkpoint) = &self.checkpoint else { return self.is_checkpoint_due() };
         // Refill the window in large steps, which the workers commit together.
-        let in_flight_max =
-            if checkpoint.begun < checkpoint.segment.keys.len() { self.window_bytes() / 2 } else { 0 };
+        let in_flight_max = if checkpoint.begun < checkpoint.segment.keys.len() {
+            self.window_bytes(checkpoint) / 2
+        } else {
+            0
+        };
         checkpoint.after <= self.log.durable
             && self.log.head_put == Put::Stored
             && !(checkpoint.stage == Stage::Trimming && self.awaits_release())
@@ -237,8 +256,9 @@ impl Transactions {
     }
 
     fn begin_puts(&mut self, checkpoint: &mut Checkpoint) {
+        let window_bytes = self.window_bytes(checkpoint);
         for &at in checkpoint.segment.keys[checkpoint.begun..].iter().take(self.limits.slice_keys) {
-            if checkpoint.in_flight >= self.window_bytes() {
+            if checkpoint.in_flight >= window_bytes {
                 return;
             }
             checkpoint.begun += 1;

@@ -49,6 +49,10 @@ pub(super) struct Log {
     /// The encoded records of the open batch, which is going to be stored in `slot`. `None` while no
     /// transaction waits for that batch.
     open: Option<Vec<u8>>,
+    /// When the open batch got its first records. It is set exactly while `open` is.
+    opened_at: Option<Duration>,
+    /// See [`Transactions::take_log_wait`]. No decision depends on it.
+    longest_wait: Option<Duration>,
     pub(super) slot: Slot,
     /// The batches after `durable` that have been closed, in consecutive slots. The first of them is not
     /// stored yet.
@@ -70,6 +74,8 @@ struct Batch {
     slot: Slot,
     bytes: Bytes,
     put: Put,
+    /// When the batch got its first records, if it has any.
+    opened_at: Option<Duration>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
@@ -151,6 +157,12 @@ impl Transactions {
         self.log.is_up(cores)
     }
 
+    /// Returns the longest time from a batch's first transaction until it was durable, among the batches that have
+    /// become so since the last call.
+    pub fn take_log_wait(&mut self) -> Option<Duration> {
+        self.log.longest_wait.take()
+    }
+
     /// Adds records to the open batch, where they become durable together, and returns that batch's position.
     /// `weight` is the memory that they stand for beside their own bytes.
     pub(super) fn append(&mut self, records: &[u8], weight: usize) -> Position {
@@ -158,6 +170,7 @@ impl Transactions {
         let position = self.log.open_position();
         // One large transaction must not use up the room that others have during its checkpoint.
         self.segment.grow((records.len() + weight).min(self.limits.segment_max), self.now);
+        self.log.opened_at.get_or_insert(self.now);
         let open = self.log.open.get_or_insert_default();
         open.extend_from_slice(records);
         if open.len() >= self.limits.batch_max {
@@ -172,7 +185,8 @@ impl Transactions {
         let time =
             self.tap.as_mut().map(|tap| tap.close_batch(position, self.time_of_day)).unwrap_or_default();
         record::encode_batch(position, log.slot.segment, ends_segment, time, &mut bytes);
-        log.closed.push_back(Batch { slot: log.slot, bytes: bytes.into(), put: Put::Due });
+        let opened_at = log.opened_at.take();
+        log.closed.push_back(Batch { slot: log.slot, bytes: bytes.into(), put: Put::Due, opened_at });
         log.head.slots_used = log.head.slots_used.max(log.slot.index + 1);
         (log.slot, log.closed_at) = (log.slot.next(ends_segment), self.now);
         self.segment.grow(BATCH_WEIGHT, self.now);
@@ -203,7 +217,7 @@ impl Transactions {
             self.close_batch(false);
         }
         for nth in 0..self.log.closed.len().min(IN_FLIGHT_MAX) {
-            let Batch { slot, bytes, put } = &mut self.log.closed[nth];
+            let Batch { slot, bytes, put, .. } = &mut self.log.closed[nth];
             if put.take_due(is_tick) {
                 let (name, content) =
                     (self.names.slot(slot.segment, slot.index), Content::string(bytes.clone(), None));
@@ -233,7 +247,8 @@ impl Transactions {
         if mutants::on(Mutant::BatchPastGap) && log.closed[nth].put == Put::Stored {
             log.closed.range_mut(..nth).for_each(|batch| batch.put = Put::Stored);
         }
-        while log.closed.pop_front_if(|batch| batch.put == Put::Stored).is_some() {
+        while let Some(batch) = log.closed.pop_front_if(|batch| batch.put == Put::Stored) {
+            log.longest_wait = log.longest_wait.max(batch.opened_at.map(|at| self.now.saturating_sub(at)));
             log.durable += 1;
             (log.durable_at, log.expected) = (self.now, self.answers.len() * 3 / 4);
         }

@@ -293,6 +293,8 @@ pub struct Transactions {
     /// The open segment. It has the slot of the open batch.
     segment: Segment,
     checkpoint: Option<Checkpoint>,
+    /// The last argument of [`Self::limit_checkpoints`].
+    checkpoint_window: Option<f64>,
     answers: Answers,
     barriers: Barriers,
     /// Present while the spool has readers: the archive, or second sites.
@@ -332,6 +334,7 @@ impl Transactions {
             log: Log::new(names),
             segment: Segment::default(),
             checkpoint: None,
+            checkpoint_window: None,
             answers: Answers::default(),
             barriers: Barriers::default(),
             tap: None,

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tercet_archive::shipper::Shipper;
-use tercet_common::{Content, Database, Key, Row, RowId, UnixMillis};
+use tercet_common::{Content, Database, Key, Partitions, Row, RowId, UnixMillis};
 use tercet_coordinator::transaction::Intent;
 use tercet_coordinator::{Change, CommitError, Coordinator, Need, OpError};
 use tercet_core::transactions::names;
+use tercet_scheduler::{Backlog, Job};
 
 use super::layout::Layout;
 
@@ -71,8 +72,10 @@ impl Pages {
     /// The next page. It returns `None` after work that has yielded none, so that the stream can go on meanwhile.
     /// After an error it may be called again.
     pub(super) async fn next(&mut self, spool: &Shipper, layout: &Layout) -> Result<Option<Page>, OpError> {
+        let backlog = Backlog::of(Partitions::ALL.left_from(self.reached.partition));
+        let step = self.coordinator.hub().scheduler().next_step(Job::SiteCopy, 0, || backlog).await;
         if let Some(from) = self.unlisted.filter(|_| self.listed.is_empty()) {
-            let (mut keys, next) = spool.list(from).await?;
+            let (mut keys, next) = spool.list(from, &step).await?;
             // A database that clients get later than `layout` is empty then, so the stream has its keys.
             keys.retain(|key| {
                 (!key.database().is_hidden() || key.database() == Database::MEDIA_TYPES)

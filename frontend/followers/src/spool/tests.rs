@@ -32,6 +32,7 @@ use tercet_hub::inbox::{Inbox, Push};
 use tercet_hub::tracking::{Mode, Prefixes, Tracker};
 use tercet_proto::frontends::SiteHello;
 use tercet_runner::{Failure, rows};
+use tercet_scheduler::Step;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -202,7 +203,7 @@ impl shipper::Source for Logged {
         Box::pin(ready(Ok(())))
     }
 
-    fn list(&self, from: RowId) -> Answer<'_, (Vec<Key>, Option<RowId>)> {
+    fn list(&self, from: RowId, _: &Step) -> Answer<'_, (Vec<Key>, Option<RowId>)> {
         Box::pin(async move {
             let page = self.memory.copies(from, 3 * PAGE_KEYS, Databases::ALL, ReadLevel::Quorum).await?;
             Ok((page.rows.into_iter().map(|row| row.key).collect(), page.next))

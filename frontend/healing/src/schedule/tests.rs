@@ -5,7 +5,6 @@ use super::*;
 const TUNING: Tuning = Tuning {
     at_once: 8,
     at_once_per_worker: 4,
-    at_once_beside_clients: 2,
     routine_every: Duration::from_secs(10),
     first_routine: Duration::ZERO,
     retry_after: Duration::from_millis(250),
@@ -91,30 +90,35 @@ fn copies_of_partitions_that_lack_a_replica_may_take_more_than_others() {
 }
 
 #[test]
-fn urgent_copies_and_comparisons_yield_to_clients_and_speed_up_when_those_leave() {
-    for are_copies in [true, false] {
-        let mut schedule = schedule();
-        for n in 0..10 {
-            if are_copies {
-                schedule.place(p(n), vec![1, 2, 3, 9], &[3]);
-                schedule.copy(p(n), 3);
-            } else {
-                schedule.touched(p(n), at(0));
-            }
-        }
-        let mut begun = |has_clients| {
-            schedule.set_has_clients(has_clients);
-            std::iter::from_fn(|| schedule.next(at(0), |worker| worker != 9)).count()
-        };
-        assert_eq!([begun(true), begun(false)], if are_copies { [4, 4] } else { [2, 2] });
-    }
+fn a_scrub_that_can_wait_keeps_no_collection_out_and_other_tasks_hold_it_back() {
+    let mut schedule = schedule();
+    schedule.scrub(p(1), at(0));
+    schedule.touched(p(2), at(0));
+    let [comparison, scrub] = [(); 2].map(|()| schedule.next(at(0), |_| true).unwrap());
+    [1, 2].into_iter().for_each(|n| schedule.collect(p(n), at(0)));
+    assert_eq!([1, 2].map(|n| schedule.is_held(p(n))), [false, true]);
+    assert_eq!(works(&mut schedule, at(0)), [Work::Collect { partition: p(1) }]);
+    [comparison, scrub].into_iter().for_each(|task| schedule.ended(task, Ended::Done, at(0)));
+    schedule.touched(p(1), at(0));
+    assert_eq!(works(&mut schedule, at(0)), [Work::Collect { partition: p(2) }]);
 }
 
 #[test]
-fn collections_do_not_yield_to_clients_and_keep_no_copy_waiting() {
+fn paused_kinds_wait_while_others_begin() {
+    let mut schedule = schedule();
+    schedule.pause(vec![Kind::Scrub, Kind::Routine]);
+    schedule.started(0);
+    schedule.scrub(p(1), at(0));
+    schedule.damaged(p(2), at(0));
+    assert_eq!(works(&mut schedule, at(0)), [Work::Scrub { partition: p(2) }]);
+    schedule.pause(Vec::new());
+    assert_eq!([(); 2].map(|()| schedule.next(at(0), |_| true).unwrap().kind), [Kind::Scrub, Kind::Routine]);
+}
+
+#[test]
+fn collections_keep_no_copy_waiting() {
     for is_urgent in [true, false] {
         let mut schedule = schedule();
-        schedule.set_has_clients(true);
         (0..9).for_each(|n| schedule.collect(p(n), at(0)));
         assert_eq!(works(&mut schedule, at(0)).len(), TUNING.at_once_per_worker);
         schedule.place(p(9), vec![0, 1, 2, 3], &[3]);
@@ -125,16 +129,13 @@ fn collections_do_not_yield_to_clients_and_keep_no_copy_waiting() {
 }
 
 #[test]
-fn comparisons_leave_room_for_an_urgent_copy_with_and_without_clients() {
-    for has_clients in [true, false] {
-        let mut schedule = schedule();
-        schedule.set_has_clients(has_clients);
-        (0..9).for_each(|n| schedule.touched(p(n), at(0)));
-        assert!(!works(&mut schedule, at(0)).is_empty());
-        schedule.place(p(9), vec![0, 1, 3, 9], &[3]);
-        schedule.copy(p(9), 3);
-        assert_eq!(schedule.next(at(0), |worker| worker != 9).unwrap().kind, Kind::Copy);
-    }
+fn comparisons_leave_room_for_an_urgent_copy() {
+    let mut schedule = schedule();
+    (0..9).for_each(|n| schedule.touched(p(n), at(0)));
+    assert!(!works(&mut schedule, at(0)).is_empty());
+    schedule.place(p(9), vec![0, 1, 3, 9], &[3]);
+    schedule.copy(p(9), 3);
+    assert_eq!(schedule.next(at(0), |worker| worker != 9).unwrap().kind, Kind::Copy);
 }
 
 /// Comparisons fail without end while a worker's disk is full, and only the copies to a new worker can make room there.
@@ -145,9 +146,8 @@ fn no_kind_of_task_that_fills_the_workers_keeps_a_planned_copy_waiting() {
         |schedule, partition| schedule.damaged(partition, at(0)),
         |schedule, partition| schedule.collect(partition, at(0)),
     ];
-    for (fill, has_clients) in fillers.into_iter().flat_map(|fill| [(fill, true), (fill, false)]) {
+    for fill in fillers {
         let mut schedule = schedule();
-        schedule.set_has_clients(has_clients);
         (0..9).for_each(|n| fill(&mut schedule, p(n)));
         assert!(!works(&mut schedule, at(0)).is_empty());
         schedule.place(p(9), vec![0, 1, 2, 3], &[3]);
@@ -181,18 +181,15 @@ fn a_retry_that_is_due_goes_before_comparisons_that_are_scheduled_later() {
 }
 
 #[test]
-fn planned_copies_leave_room_for_a_repair_of_damage_with_and_without_clients() {
-    for has_clients in [true, false] {
-        let mut schedule = schedule();
-        schedule.set_has_clients(has_clients);
-        for n in 0..9 {
-            schedule.place(p(n), vec![0, 1, 2, 3], &[3]);
-            schedule.copy(p(n), 3);
-        }
-        assert!(!works(&mut schedule, at(0)).is_empty());
-        schedule.damaged(p(9), at(0));
-        assert_eq!(schedule.next(at(0), |_| true).unwrap().kind, Kind::Damage);
+fn planned_copies_leave_room_for_a_repair_of_damage() {
+    let mut schedule = schedule();
+    for n in 0..9 {
+        schedule.place(p(n), vec![0, 1, 2, 3], &[3]);
+        schedule.copy(p(n), 3);
     }
+    assert!(!works(&mut schedule, at(0)).is_empty());
+    schedule.damaged(p(9), at(0));
+    assert_eq!(schedule.next(at(0), |_| true).unwrap().kind, Kind::Damage);
 }
 
 #[test]
@@ -210,16 +207,13 @@ fn a_collection_begins_while_urgent_copies_have_reached_their_overall_limit() {
 }
 
 #[test]
-fn comparisons_after_a_restart_pause_longer_beside_clients() {
-    for (has_clients, resumes_at) in [(false, 50), (true, 330)] {
-        let mut schedule = schedule();
-        schedule.set_has_clients(has_clients);
-        schedule.started(0);
-        let task = schedule.next(at(0), |_| true).unwrap();
-        schedule.ended(task, Ended::Done, at(10));
-        assert_eq!(schedule.next(at(resumes_at - 1), |_| true), None);
-        assert_eq!(schedule.next(at(resumes_at), |_| true).unwrap().kind, Kind::Routine);
-    }
+fn comparisons_after_a_restart_pause_in_proportion_to_their_time() {
+    let mut schedule = schedule();
+    schedule.started(0);
+    let task = schedule.next(at(0), |_| true).unwrap();
+    schedule.ended(task, Ended::Done, at(10));
+    assert_eq!(schedule.next(at(49), |_| true), None);
+    assert_eq!(schedule.next(at(50), |_| true).unwrap().kind, Kind::Routine);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 const BYTES_MAX: usize = 4 * 1024 * 1024;
 const KEYS_MIN: usize = 64;
-const KEYS_MAX: usize = 2_048;
+pub(super) const KEYS_MAX: usize = 2_048;
 /// The queueing delay above which a build reads fewer keys at once. It is just below the default of
 /// `hedge-after`: a read that queues for longer also goes to the third replica, and so do the
 /// clients' reads behind it.

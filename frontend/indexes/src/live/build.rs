@@ -16,11 +16,12 @@ use tercet_coordinator::feed::Changed;
 use tercet_coordinator::{OpError, RowId};
 use tercet_hub::Hub;
 use tercet_hub::changes::Image;
+use tercet_scheduler::{Backlog, Job};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep};
 
 use super::LiveIndex;
-use super::batch_size::BatchSize;
+use super::batch_size::{BatchSize, KEYS_MAX};
 use super::intake::Intake;
 use super::state::{Stage, State};
 use crate::mirror::Lag;
@@ -147,9 +148,12 @@ impl LiveIndex {
             let filter = KeyFilter { prefix: prefix.clone(), ..KeyFilter::default() };
             let mut next = Some(RowId::start_of(partitions.first));
             while let Some(from) = next.filter(|from| partitions.has(from.partition)) {
-                let mut page = self
-                    .fenced(&mut fence, || self.coordinator.keys(from, PAGE_KEYS, filter.clone()))
-                    .await?;
+                let later = (prefixes.len() - nth - 1) * partitions.count();
+                let backlog = Backlog::of(partitions.left_from(from.partition) + later);
+                let step = self.coordinator.hub().scheduler().next_step(Job::IndexBuild, 0, || backlog).await;
+                let list = || self.coordinator.keys(from, step.size(PAGE_KEYS), filter.clone());
+                let mut page = self.fenced(&mut fence, list).await?;
+                drop(step);
                 page.keys.retain(|listed| types.contains(&Some(listed.data_type)));
                 let progress = (nth as f64 + share_before(from, partitions)) / prefixes.len() as f64;
                 let keys = page.keys.into_iter().map(|listed| listed.key).collect();
@@ -169,12 +173,14 @@ impl LiveIndex {
         while let Some((keys, progress)) = listed.recv().await {
             let mut rest = &keys[..];
             loop {
+                let step = self.coordinator.hub().scheduler().step(Job::IndexBuild).await;
                 let batch;
-                (batch, rest) = rest.split_at(size.keys.min(rest.len()));
+                (batch, rest) = rest.split_at(size.keys.min(step.size(KEYS_MAX)).min(rest.len()));
                 let began = Instant::now();
                 let images = self.fenced(&mut fence, || self.read_batch(batch)).await?;
                 let bytes: usize = images.iter().flat_map(|(_, image)| image).map(Content::data_len).sum();
                 size.adjust(batch.len(), bytes, began.elapsed());
+                drop(step);
                 if read.send((images, progress)).await.is_err() {
                     return Ok(());
                 }

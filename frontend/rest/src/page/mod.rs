@@ -4,6 +4,7 @@
 mod data;
 pub(super) mod docs;
 mod frontends;
+mod jobs;
 mod latency;
 mod lookup;
 pub(super) mod rates;

@@ -11,7 +11,7 @@ use tercet_coordinator::status::{Breaker, ClusterStatus, Health, WorkerStatus};
 use tercet_session::slowlog::Slowlog;
 
 use super::{
-    Html, data, duration, frontends, grouped, html, lookup, paragraph, preview, prose, ring, shards,
+    Html, data, duration, frontends, grouped, html, jobs, lookup, paragraph, preview, prose, ring, shards,
 };
 use crate::caller::Caller;
 use crate::problem::Problem;
@@ -56,6 +56,8 @@ pub(crate) async fn serve(caller: &Caller, target: &Uri) -> Result<Response, Pro
     shards::render(&mut out, &status);
     lookup::render(&mut out, caller, &wanted).await;
     data::command_box(&mut out, app);
+    // Jobs come and go, which would move the forms if they stood below.
+    jobs::render(&mut out, &status);
     if caller.may("slowlog|get", None) {
         slow_commands(&mut out, &app.gateway.slowlog);
     }

@@ -136,6 +136,8 @@ async fn a_user_has_its_permissions_on_every_kind_of_route() {
             ("GET", "/subscribe/news", "", false),
             ("GET", "/admin/status", "", false),
             ("POST", "/admin/workers/w1/drain", "", false),
+            ("POST", "/admin/jobs/scrub/pause", "", false),
+            ("DELETE", "/admin/jobs/scrub/pause", "", false),
         ] {
             let request = Request::builder().method(method).uri(target).header("authorization", credentials);
             let answer = gateway.send(request, body).await;

@@ -13,6 +13,7 @@ use futures_util::FutureExt;
 use tokio::sync::oneshot;
 use tokio::time::{Sleep, sleep};
 
+use super::usage::Usage;
 use super::{Admission, TURN_COST, Turn};
 
 /// The least cost of a command on top of its arguments, in bytes.
@@ -60,6 +61,11 @@ pub(crate) struct Turns {
     computed: [Duration; 2],
     /// The cost of further writes for which the client has already booked time with the pacer.
     booked: usize,
+    /// When the wait for that booking ends, or has ended.
+    booked_at: Option<Instant>,
+    usage: Usage,
+    /// Whether the client was light when it asked for its last turn.
+    is_light: bool,
     /// The timer that runs until the time that the client has booked with the pacer begins.
     pause: Option<Pin<Box<Sleep>>>,
 }
@@ -95,13 +101,18 @@ impl Turns {
             // Commands that wait for each other use little of a turn, and small turns come sooner.
             let usable = if self.credit < cost { TURN_COST } else { TURN_COST.min(2 * self.used) };
             (self.credit, self.used) = ((cost * (1 + demand.behind)).min(usable).max(cost), 0);
-            match if demand.writes { &admission.writes } else { &admission.reads }.ask(self.credit, now) {
+            self.is_light = self.usage.charge(self.credit, now) && unanswered <= TURN_COST;
+            let gate = if demand.writes { &admission.writes } else { &admission.reads };
+            match gate.ask(self.credit, self.is_light, now) {
                 Ok(turn) => self.present = Some(Arc::new(turn)),
                 Err(awaited) => self.awaited = Some(awaited),
             }
         }
         if let Some(awaited) = &mut self.awaited {
             (self.present, self.awaited) = (ready!(awaited.poll_unpin(cx)).ok().map(Arc::new), None);
+        }
+        if !self.is_light {
+            self.usage.note_bulk(now);
         }
         (self.credit, self.used) = (self.credit.saturating_sub(cost), self.used + cost);
         Poll::Ready(self.present.clone())
@@ -120,7 +131,9 @@ impl Turns {
         if self.pause.is_none() && admission.is_pacing.load(Ordering::Relaxed) {
             if self.booked < cost {
                 self.booked = (cost * (1 + behind)).min(TURN_COST).max(cost);
-                let wait = admission.pacer.lock().book(self.booked, now);
+                let idle = self.booked_at.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
+                let wait = admission.pacer.lock().book(self.booked, idle, now);
+                self.booked_at = Some(now + wait);
                 self.pause = (!wait.is_zero()).then(|| Box::pin(sleep(wait)));
             }
             self.booked -= cost;
@@ -132,6 +145,11 @@ impl Turns {
             self.pause = None;
         }
         Poll::Ready(())
+    }
+
+    /// Whether the delay of a command that started at this time should steer the scheduler.
+    pub(crate) fn is_interactive(&self, started_at: Instant) -> bool {
+        self.usage.is_interactive(started_at)
     }
 
     /// Whether the command that was admitted last is cheap enough to be squashed.
@@ -160,8 +178,30 @@ mod tests {
     use super::*;
 
     #[tokio::test]
+    async fn a_client_is_interactive_until_it_asks_for_much_at_once_or_over_time() {
+        let (admission, mut cx) = (Admission::new(&Default::default()), Context::from_waker(Waker::noop()));
+        for (bytes, behind, every_ms, expected) in [
+            (100, 0, 0, true),
+            (100, 15, 50, true),
+            (8_000, 0, 50, true),
+            (8_000, 0, 1, false),
+            (100, 200, 900, false),
+        ] {
+            let (mut client, mut now) = (Turns::default(), Instant::now());
+            for _ in 0..100 {
+                now += Duration::from_millis(every_ms);
+                let demand = Demand { writes: true, bytes, ahead: 0, behind, in_flight: 0 };
+                assert!(client.poll_admit(&mut cx, &admission, demand, now).is_ready());
+                client.pause();
+            }
+            assert_eq!(client.is_interactive(now), expected, "{bytes}, {behind}, {every_ms}");
+            assert!(client.is_interactive(now + Duration::from_secs(1)));
+        }
+    }
+
+    #[tokio::test]
     async fn a_pause_holds_up_even_single_writes_and_no_read() {
-        let (admission, mut cx) = (Admission::new(), Context::from_waker(Waker::noop()));
+        let (admission, mut cx) = (Admission::new(&Default::default()), Context::from_waker(Waker::noop()));
         admission.set_write_pause(Some((Duration::from_secs(1), "a backlog")));
         let (mut clients, now) = ([(); 3].map(|()| Turns::default()), Instant::now());
         let demand = |writes| Demand { writes, bytes: 1_000, ahead: 0, behind: 0, in_flight: 0 };
@@ -175,7 +215,7 @@ mod tests {
 
     #[tokio::test]
     async fn short_pipelines_take_turns_in_a_crowd_and_single_commands_do_not() {
-        let (admission, mut cx) = (Admission::new(), Context::from_waker(Waker::noop()));
+        let (admission, mut cx) = (Admission::new(&Default::default()), Context::from_waker(Waker::noop()));
         for (behind, in_flight, takes_turn) in [(3, 100, false), (3, 10_000, true), (0, 10_000, false)] {
             let demand = Demand { writes: true, bytes: 100, ahead: 0, behind, in_flight };
             let turn = Turns::default().poll_admit(&mut cx, &admission, demand, Instant::now());

@@ -3,11 +3,15 @@
 //! A command that has not started costs nothing and has no doubtful outcome. So this is the one
 //! place where a burst waits, and the queues behind it stay short. Clients take *turns* of a few
 //! commands. Work is counted as a *cost* in bytes: see [`client`].
+//!
+//! Clients that ask for little are *interactive*: they need no turn, or get one from a small reserve. Their delay steers
+//! the scheduler, whose window limits the turns of all other clients.
 
 mod client;
 mod limit;
 mod pacer;
 mod queue;
+mod usage;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,6 +21,7 @@ use metrics::{Gauge, Histogram};
 use parking_lot::{Mutex, MutexGuard};
 use tercet_common::metrics as m;
 use tercet_coordinator::status::{Pressure, Resource};
+use tercet_scheduler::{Job, Scheduler};
 use tokio::sync::oneshot;
 
 pub(crate) use self::client::{Demand, Turns};
@@ -45,10 +50,10 @@ pub struct Admission {
 }
 
 impl Admission {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(scheduler: &Scheduler) -> Self {
         Self {
-            reads: Gate::new("reads"),
-            writes: Gate::new("writes"),
+            reads: Gate::new("reads", scheduler.clone()),
+            writes: Gate::new("writes", scheduler.clone()),
             pacer: Mutex::default(),
             is_pacing: false.into(),
         }
@@ -97,6 +102,7 @@ impl Admission {
 /// The limit and the queue of waiting clients for one kind of work: reads or writes.
 struct Gate {
     work: &'static str,
+    scheduler: Scheduler,
     state: Mutex<State>,
     wait_seconds: Histogram,
     limit_bytes: Gauge,
@@ -131,9 +137,10 @@ impl Drop for Turn {
 }
 
 impl Gate {
-    fn new(work: &'static str) -> Arc<Self> {
+    fn new(work: &'static str, scheduler: Scheduler) -> Arc<Self> {
         let gate = Arc::new(Self {
             work,
+            scheduler,
             state: Mutex::default(),
             wait_seconds: m::ADMISSION_WAIT.histogram(&[work]),
             limit_bytes: m::ADMISSION_LIMIT.gauge(&[work]),
@@ -144,14 +151,21 @@ impl Gate {
         gate
     }
 
-    /// Asks for a turn of this cost. Returns it at once if the limit allows, and otherwise queues the client and
-    /// returns the receiver on which the turn will arrive.
-    fn ask(self: &Arc<Self>, cost: usize, now: Instant) -> Result<Turn, oneshot::Receiver<Turn>> {
+    /// Asks for a turn of this cost. Returns it at once if the limit or a light client's reserve allows, and otherwise
+    /// queues the client and returns the receiver on which the turn will arrive.
+    fn ask(
+        self: &Arc<Self>,
+        cost: usize,
+        is_light: bool,
+        now: Instant,
+    ) -> Result<Turn, oneshot::Receiver<Turn>> {
         let mut state = self.state.lock();
         if state.asked_at.replace(now).is_none() {
+            state.queue.window = self.scheduler.window(Job::BulkCommands);
             tokio::spawn(self.clone().keep_adjusting());
         }
-        if let Some(share) = state.queue.try_begin(cost) {
+        let reserved = if is_light { state.queue.try_reserve(cost) } else { None };
+        if let Some(share) = reserved.or_else(|| state.queue.try_begin(cost)) {
             self.wait_seconds.record(0.0);
             return Ok(Turn { gate: self.clone(), share, began_at: now });
         }
@@ -186,6 +200,10 @@ impl Gate {
             let mut state = self.state.lock();
             state.busy +=
                 ((busy_time() - busy_before).div_duration_f64(began_at.elapsed()) - state.busy) / 8.0;
+            if state.queue.is_yielding() {
+                self.scheduler.note_wait(Job::BulkCommands);
+            }
+            state.queue.window = self.scheduler.window(Job::BulkCommands);
             state.queue.end_interval();
             if state.queue.len() == 0 && state.asked_at.take_if(|at| at.elapsed() > IDLE).is_some() {
                 state.queue.limit = Limit::default();

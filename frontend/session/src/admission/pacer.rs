@@ -1,6 +1,7 @@
 //! Spaces writes out while background work is behind, and remembers what has held writers up. Pure.
 //!
 //! All writers book their time on one timeline. So together they get the same even rate, however many they are.
+//! The waiting falls on those who write most: one who writes less than an even share does not wait.
 
 use std::time::{Duration, Instant};
 
@@ -9,6 +10,8 @@ const COST_PER_PAUSE: f64 = 1_024.0;
 /// The most bytes that one booking counts for in the pacer, however large its write is. Backlogs consist of keys,
 /// and one large value must not hold up all writers.
 const COST_MAX: usize = 256 * 1024;
+/// The usual cost of a booking loses one part in this many with each smaller one.
+const FORGETTING: usize = 16;
 /// How far into the past a writer may book unused time. This makes up for coarse timers.
 const BURST: Duration = Duration::from_millis(5);
 /// The longest time for which the pacer makes a write wait.
@@ -22,6 +25,8 @@ pub(super) struct Pacer {
     pub(super) pause: Option<(Duration, &'static str)>,
     /// The end of the time that writers have booked.
     booked_until: Option<Instant>,
+    /// The cost of recent bookings. It follows a larger one at once, and smaller ones slowly.
+    usual_cost: usize,
     slowdown: Option<Slowdown>,
 }
 
@@ -33,17 +38,24 @@ struct Slowdown {
 }
 
 impl Pacer {
-    /// Books the time for writes of this cost. Returns how long they have to wait.
-    pub(super) fn book(&mut self, cost: usize, now: Instant) -> Duration {
+    /// Books the time for writes of this cost. Returns how long they have to wait: less if they are smaller than
+    /// usual, and less the time for which their client has been `idle` since its last booking.
+    pub(super) fn book(&mut self, cost: usize, idle: Duration, now: Instant) -> Duration {
         let Some((pause, cause)) = self.pause else { return Duration::ZERO };
         let earliest = now.checked_sub(BURST).unwrap_or(now);
         let start = self.booked_until.map_or(now, |until| until.max(earliest));
-        let end = start + pause.mul_f64(cost.min(COST_MAX) as f64 / COST_PER_PAUSE);
+        let cost = cost.min(COST_MAX);
+        self.usual_cost = cost.max(self.usual_cost - self.usual_cost / FORGETTING);
+        let end = start + pause.mul_f64(cost as f64 / COST_PER_PAUSE);
         self.booked_until = Some(end.min(now + WAIT_MAX));
-        if start > now {
+        let wait = start
+            .saturating_duration_since(now)
+            .mul_f64(cost as f64 / self.usual_cost as f64)
+            .saturating_sub(idle);
+        if !wait.is_zero() {
             self.note_wait(cause, now);
         }
-        start.saturating_duration_since(now)
+        wait
     }
 
     /// Notes that a writer waits for background work.
@@ -72,12 +84,30 @@ mod tests {
     }
 
     #[test]
+    fn heavy_writers_do_the_waiting_and_the_rate_of_all_holds() {
+        let mut pacer = Pacer { pause: Some((Duration::from_millis(2), "a backlog")), ..Pacer::default() };
+        let (start, mut written) = (Instant::now(), 0);
+        // Each client has its next time, its cost and its idle time.
+        let mut clients = vec![(start, 16_384, Duration::from_millis(1)); 12];
+        clients.push((start, 1_024, Duration::from_millis(100)));
+        while let Some((now, cost, idle)) =
+            clients.iter_mut().min().filter(|it| (it.0 - start).as_secs() < 100)
+        {
+            let wait = pacer.book(*cost, *idle, *now);
+            assert!(*cost > 1_024 || wait.is_zero(), "{wait:?}");
+            (*now, written) = (*now + wait + *idle, written + *cost / 1_024);
+        }
+        assert!((49_000..51_000).contains(&written), "{written} KiB");
+    }
+
+    #[test]
     fn writes_are_spaced_by_their_cost_and_none_waits_beyond_the_limit() {
         let (mut pacer, now) = (pacer(), Instant::now());
-        let waits = [1_024, 2_048, 1_024, 1_024, 1_024].map(|cost| pacer.book(cost, now).as_millis());
+        let waits =
+            [1_024, 2_048, 2_048, 2_048, 2_048].map(|cost| pacer.book(cost, Duration::ZERO, now).as_millis());
         assert_eq!(waits, [0, 500, 1_500, 2_000, 2_000]);
         pacer.pause = None;
-        assert_eq!(pacer.book(1_024, now), Duration::ZERO);
+        assert_eq!(pacer.book(1_024, Duration::ZERO, now), Duration::ZERO);
     }
 
     #[test]
@@ -86,7 +116,7 @@ mod tests {
         let causes =
             [(0, true), (3, true), (6, true), (9, false), (12, false), (13, true)].map(|(seconds, waits)| {
                 let now = start + Duration::from_secs(seconds);
-                (0..1 + usize::from(waits)).for_each(|_| _ = pacer.book(1_024, now));
+                (0..1 + usize::from(waits)).for_each(|_| _ = pacer.book(1_024, Duration::ZERO, now));
                 pacer.lasting_cause(now).is_some()
             });
         assert_eq!(causes, [false, false, true, true, false, false]);

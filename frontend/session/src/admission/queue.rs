@@ -16,11 +16,14 @@ const ROUNDS_MAX: usize = 4;
 /// then waiting for something else, such as a lock or a client that does not read, and must not
 /// keep the others out.
 const LEASE_TARGETS: u32 = 6;
+/// The total cost of the turns that light clients may have in flight outside the limit.
+const RESERVE_COST: usize = 4 * TURN_COST;
 
 /// A turn's part of the work in flight.
 #[derive(Clone, Copy)]
 pub(super) struct Share {
-    interval: u64,
+    /// The interval in which the turn began, or `None` if it comes from the reserve.
+    interval: Option<u64>,
     cost: usize,
     /// The total cost in flight when this turn began, including its own.
     load: usize,
@@ -30,6 +33,10 @@ pub(super) struct Queue<T> {
     pub(super) limit: Limit,
     /// The fraction of the admission limit that is withheld, from 0 to 1.
     pub(super) debt: f64,
+    /// The scheduler's window for bulk commands, while there are interactive clients.
+    pub(super) window: Option<f64>,
+    /// The cost in flight that comes from the reserve. At most [`RESERVE_COST`].
+    reserved: usize,
     /// The waiting clients, each with the cost of its turn, ordered by virtual finishing time and
     /// then by arrival.
     waiting: BTreeMap<(u64, u64), (usize, T)>,
@@ -49,6 +56,8 @@ impl<T> Default for Queue<T> {
         Self {
             limit: Limit::default(),
             debt: 0.0,
+            window: None,
+            reserved: 0,
             waiting: BTreeMap::new(),
             virtual_time: 0,
             arrivals: 0,
@@ -65,7 +74,28 @@ impl<T> Queue<T> {
     }
 
     pub(super) fn allowed(&self) -> usize {
-        (self.limit.cost() as f64 * (1.0 - self.debt)) as usize
+        (self.ceiling() as f64 * (1.0 - self.debt)) as usize
+    }
+
+    /// The limit, or the scheduler's window if that is lower. A window of one is one turn. The cost grows faster than
+    /// the window, so that the largest one keeps a large cluster busy.
+    fn ceiling(&self) -> usize {
+        let by_window =
+            self.window.map_or(usize::MAX, |window| (TURN_COST as f64 * window * window.sqrt()) as usize);
+        self.limit.cost().min(by_window)
+    }
+
+    /// Whether clients have waited in this interval because of the scheduler's window.
+    pub(super) fn is_yielding(&self) -> bool {
+        self.was_reached && self.debt == 0.0 && self.ceiling() < self.limit.cost()
+    }
+
+    /// Begins the turn of a light client ahead of all that wait, unless such clients have used up their reserve.
+    pub(super) fn try_reserve(&mut self, cost: usize) -> Option<Share> {
+        (self.reserved + cost <= RESERVE_COST).then(|| {
+            self.reserved += cost;
+            Share { interval: None, cost, load: self.reserved }
+        })
     }
 
     /// Begins a turn unless its client has to wait.
@@ -89,17 +119,22 @@ impl<T> Queue<T> {
     /// Begins a turn of this cost, unless the work in flight has reached the limit. A turn counts
     /// for at most half of the limit, so that others can run beside a large one.
     fn begin(&mut self, cost: usize) -> Option<Share> {
-        let (load, cost) = (self.in_flight.iter().sum::<usize>(), cost.min(self.limit.cost().div_ceil(2)));
+        let (load, cost) =
+            (self.in_flight.iter().sum::<usize>(), cost.min(self.ceiling().div_ceil(2).max(TURN_COST)));
         (load < self.allowed()).then(|| {
             self.in_flight[0] += cost;
-            Share { interval: self.interval, cost, load: load + cost }
+            Share { interval: Some(self.interval), cost, load: load + cost }
         })
     }
 
     /// Ends a turn: releases its share of the work in flight, and reports its `delay` to the limit.
     /// `delay` is `None` if the turn was not used.
     pub(super) fn end(&mut self, share: Share, delay: Option<Duration>) {
-        if let Some(in_flight) = self.in_flight.get_mut((self.interval - share.interval) as usize) {
+        let Some(interval) = share.interval else {
+            self.reserved -= share.cost;
+            return;
+        };
+        if let Some(in_flight) = self.in_flight.get_mut((self.interval - interval) as usize) {
             *in_flight -= share.cost;
         }
         if let Some(delay) = delay {
@@ -125,6 +160,18 @@ fn virtual_cost(cost: usize) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn bulk_turns_keep_to_the_window_and_light_ones_to_their_reserve() {
+        for (window, turns) in [(None, 32), (Some(1.0), 1), (Some(4.0), 8)] {
+            let mut queue = Queue::<()> { window, ..Queue::default() };
+            assert_eq!(std::iter::from_fn(|| queue.try_begin(TURN_COST)).count(), turns);
+            let light = Vec::from_iter(std::iter::from_fn(|| queue.try_reserve(TURN_COST)));
+            assert_eq!(light.len(), RESERVE_COST / TURN_COST);
+            queue.end(light[0], None);
+            assert!(queue.try_begin(1).is_none() && queue.try_reserve(TURN_COST).is_some());
+        }
+    }
 
     #[test]
     fn clients_get_equal_shares_whatever_their_turns_cost() {

@@ -68,6 +68,7 @@ impl Worker {
             virtual_nodes,
             version: String::new(),
             symptoms: Vec::new(),
+            jobs: Vec::new(),
             report: Report {
                 database_commits: true,
                 features: tercet_common::message::KNOWS_IDENTITY,

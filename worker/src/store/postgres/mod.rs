@@ -72,6 +72,7 @@ use parking_lot::{Mutex, RwLock};
 use tercet_common::symptom::Symptom;
 use tercet_common::sync::{Changes, DigestEntry, PeerProgress};
 use tercet_common::{Body, BodyId, KeyHash, PartitionId, Piece, Promise, Row, UnixMillis};
+use tercet_scheduler::Scheduler;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinHandle;
 use tokio_postgres::Client;
@@ -115,6 +116,7 @@ pub struct PostgresStore {
     opened: RwLock<Option<Opened>>,
     breakage: Arc<Breakage>,
     monitor: Arc<Monitor>,
+    scheduler: Scheduler,
 }
 
 /// Records that the database was found [broken](StoreError::Broken) or had an I/O error. It outlives the session, so
@@ -221,6 +223,7 @@ struct Session {
     lost: Lost,
     breakage: Arc<Breakage>,
     monitor: Arc<Monitor>,
+    scheduler: Scheduler,
     /// How long one statement may take, its answer included.
     timeout: Duration,
     /// The database's connection settings, for work that needs a connection outside the pools.
@@ -242,6 +245,7 @@ impl PostgresStore {
             opened: RwLock::new(None),
             breakage: Arc::default(),
             monitor: Arc::new(Monitor::new(config.disk_reserve_bytes as u64)),
+            scheduler: Scheduler::default(),
         })
     }
 
@@ -378,6 +382,7 @@ impl PostgresStore {
             lost,
             breakage: self.breakage.clone(),
             monitor: self.monitor.clone(),
+            scheduler: self.scheduler.clone(),
             timeout,
             target: target.clone(),
             data_directory,
@@ -645,6 +650,10 @@ impl Store for PostgresStore {
             lacks_durability: self.monitor.lacks_durability(),
             ..usage
         }
+    }
+
+    fn scheduler(&self) -> Option<Scheduler> {
+        Some(self.scheduler.clone())
     }
 
     fn partition_bytes(&self) -> Vec<u64> {

@@ -13,6 +13,7 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use tercet_common::{Ballot, Database, PartitionId, Row};
+use tercet_scheduler::{Backlog, Job};
 use tokio_postgres::types::ToSql;
 
 use super::super::{PartitionRecord, StoreError};
@@ -27,8 +28,6 @@ const STRETCH_ROWS_AT_FIRST: i64 = 50;
 /// The duration above which a purge statement counts as slow, and the next takes fewer rows. A commit may have to wait
 /// for a statement that deletes its key.
 const SLOW: Duration = Duration::from_millis(200);
-/// The pause after a statement, as a multiple of its duration: commits come first.
-const PAUSE_FACTOR: u32 = 4;
 /// The delay between a flush and the start of its purge. Clients wait until the other partitions are flushed too, so
 /// those flushes go first.
 const START_AFTER: Duration = Duration::from_millis(250);
@@ -165,6 +164,11 @@ pub(super) async fn run(session: &Session) {
 async fn walk(session: &Session) -> Result<(), StoreError> {
     let (mut behind, mut rows_max) = (Vec::<u8>::new(), STRETCH_ROWS_AT_FIRST);
     loop {
+        // Writers wait for the room while the disk is short.
+        let urgency = f64::from(session.monitor.with_reserve(|reserve| reserve.is_short()));
+        let backlog = Backlog { urgency, ..Backlog::of(session.purge.lock().walking.len()) };
+        let step = session.scheduler.next_step(Job::Purge, 0, || backlog).await;
+        rows_max = rows_max.min(step.size(STRETCH_ROWS_MAX as usize) as i64);
         let ids = Vec::from_iter(session.purge.lock().walking.iter().copied().map(smallint));
         let params: [&(dyn ToSql + Sync); 3] = [&ids, &behind, &rows_max];
         // A statement that began before the flush was lowered must have ended before rows below it
@@ -192,7 +196,6 @@ async fn walk(session: &Session) -> Result<(), StoreError> {
             Err(StoreError::Timeout(_)) if rows_max > 1 => {}
             Err(error) => return Err(error),
         }
-        rows_max = if took > SLOW { (rows_max / 4).max(1) } else { (rows_max * 2).min(STRETCH_ROWS_MAX) };
-        tokio::time::sleep(took * PAUSE_FACTOR).await;
+        rows_max = if took > SLOW { (rows_max / 4).max(1) } else { rows_max * 2 };
     }
 }

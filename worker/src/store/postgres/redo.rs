@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 use deadpool_postgres::Client as Pooled;
 use futures_util::{TryStreamExt, pin_mut};
 use tercet_common::{Checksum, PARTITIONS, PartitionId, Row};
+use tercet_scheduler::{Backlog, Job};
 use tokio::sync::oneshot;
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, Statement};
@@ -32,11 +33,8 @@ use super::commit::{UPSERT_ROWS, execute_or_reopen, outcomes, prepared};
 use super::connect::within;
 use super::{Session, count, new_keys};
 
-/// The weight, in bytes, of a batch of rows that is applied to the table while the memtable is under pressure.
+/// The greatest weight, in bytes, of a batch of rows that is applied to the table.
 const APPLY_BYTES: usize = 512 * 1024;
-/// The weight, in bytes, of a batch of rows that is applied without pressure. It is small, so that other work does not
-/// wait long.
-const APPLY_BYTES_ASIDE: usize = 128 * 1024;
 /// Rows per statement when whole partitions are applied.
 const APPLY_ROWS: usize = 1_000;
 /// The most rows that one statement applies to the table. A statement that ran for seconds would block commits of its
@@ -133,19 +131,16 @@ async fn step(session: &Session, trimmed: &mut u64) -> Result<(), StoreError> {
         }
         return Ok(());
     }
-    let began = Instant::now();
-    let (batch, rest) = {
-        let mut memtable = session.memtable.lock();
-        let rest = memtable.rest();
-        (memtable.next_batch(if rest == 0 { APPLY_BYTES } else { APPLY_BYTES_ASIDE }, began), rest)
+    let backlog = || Backlog::urgent(session.memtable.lock().urgency());
+    let step = tokio::select! {
+        biased;
+        step = session.scheduler.next_step(Job::RedoLog, 0, backlog) => step,
+        // Somebody waits for a settle request, so that needs no step.
+        () = session.apply_due.notified() => return Ok(()),
     };
+    let batch = session.memtable.lock().next_batch(step.size(APPLY_BYTES), Instant::now());
     apply(session, batch).await?;
-    trim(session, trimmed).await?;
-    if rest > 0 {
-        // The pause ends early on a settle request or under pressure.
-        let _ = tokio::time::timeout(began.elapsed() * rest, session.apply_due.notified()).await;
-    }
-    Ok(())
+    trim(session, trimmed).await
 }
 
 /// Works on the smallest settle request, so that small ones do not wait behind a large one.

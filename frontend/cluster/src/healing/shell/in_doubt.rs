@@ -17,13 +17,14 @@ use tercet_healing::Unanswered;
 use tercet_healing::compare::Compared;
 use tercet_healing::in_doubt::{self, Owner};
 use tercet_healing::instruments::Instruments;
+use tercet_scheduler::{Backlog, Job};
 use tokio::task::JoinSet;
 
+use super::scheduled::Scheduled;
 use crate::Cluster;
 
 /// How many partitions the background search for in-doubt writes compares concurrently.
-const PARTITIONS_AT_ONCE: u32 = 8;
-const ROWS_PER_SECOND: f64 = 50_000.0;
+const PARTITIONS_AT_ONCE: usize = 8;
 const ROUND_PAUSE: Duration = Duration::from_secs(2);
 
 impl Owner for Cluster {
@@ -67,26 +68,25 @@ fn settle(cluster: Arc<Cluster>, mut job: Settling) -> BoxFuture<'static, Result
 }
 
 async fn keep_comparing(cluster: Arc<Cluster>) {
-    let (cluster, instruments) = (&*cluster, &Instruments::default());
+    let (cluster, instruments) = (&cluster, &Instruments::default());
     let all: Vec<_> = cluster.partitions.iter().collect();
-    let compare = |partition: PartitionId| async move {
+    let compare = |(later, partition): (usize, PartitionId)| async move {
+        cluster.report(Job::UncertainWrites, Backlog::of(later));
+        let owner = Scheduled::new(cluster.clone(), Job::UncertainWrites);
         let mut done = Compared::default();
         // The next round tries again.
-        let settled = in_doubt::settle_unknown(cluster, partition, &mut done).await;
+        let settled = in_doubt::settle_unknown(&owner, partition, &mut done).await;
         cluster.hub.background().note("searching the replicas for uncertain writes", settled);
         instruments.repaired(&done);
-        // Shorter pauses would be rounded up by the timer.
-        let pause = Duration::from_secs_f64(done.rows as f64 / ROWS_PER_SECOND) * PARTITIONS_AT_ONCE;
-        if pause >= Duration::from_millis(1) {
-            tokio::time::sleep(pause).await;
-        }
     };
     cluster.recovered().await;
     tokio::time::sleep(super::HEAD_START).await;
     loop {
         let mut unknown = Vec::new();
         cluster.with_partitions(&all, |core, id| unknown.extend(core.in_doubt(id).is_none().then_some(id)));
-        stream::iter(unknown).for_each_concurrent(PARTITIONS_AT_ONCE as usize, compare).await;
+        stream::iter((0..unknown.len()).rev().zip(unknown))
+            .for_each_concurrent(PARTITIONS_AT_ONCE, compare)
+            .await;
         tokio::time::sleep(ROUND_PAUSE).await;
     }
 }

@@ -4,15 +4,17 @@
 //! ```text
 //! changes      watches workers and configuration; decides ring changes
 //! tasks        copies, comparisons, delta syncs, collections, scrubs: what the schedule hands out
+//! jobs         tells the scheduler how much of that is left, and how urgent it is
 //! in_doubt     settles in-doubt writes, so that databases can be swapped
-//! peers        requests over the links, with a throttle
-//! paced        the same for scrubs that can wait, with a much lower limit
+//! peers        requests over the links
+//! scheduled    the same, in the steps that the scheduler gives to a job
 //! ```
 
 pub(crate) mod changes;
 mod in_doubt;
-mod paced;
+mod jobs;
 mod peers;
+mod scheduled;
 mod tasks;
 
 /// How long a newly active frontend postpones background work. Its clients' first commands find

@@ -1,9 +1,9 @@
 //! Implements healing's [`Peers`] trait over the real links.
 //!
-//! Every request has a deadline, and is followed by a pause while clients are active. If a worker
+//! Every request has a deadline. If a worker
 //! refuses a row because it lacks the body, it is sent the body and then the request again.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tercet_common::{
     Body, Epoch, Key, PartitionId, Promise, Refusal, ReplicaReply, ReplicaRequest, Row, SyncReply,
@@ -18,36 +18,11 @@ use crate::Cluster;
 /// The deadline for one healing request. It is long, because the request may cover many large
 /// values, or meet a database that is busy with clients.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(20);
-/// While clients are active, each healing request is followed by a pause of this many times its
-/// duration, up to [`PAUSE_MAX`].
-const PAUSE_FACTOR: u32 = 1;
-/// The longest pause after a healing request. A request that took longer spent its time waiting
-/// rather than working.
-const PAUSE_MAX: Duration = Duration::from_millis(20);
 
 impl Cluster {
-    /// Pauses after a request that started at `began`, if clients are active.
-    async fn yield_to_clients(&self, began: Instant) {
-        if self.load() > 0 {
-            let pause = began.elapsed().saturating_mul(PAUSE_FACTOR).min(PAUSE_MAX);
-            tokio::time::sleep(pause).await;
-        }
-    }
-
-    pub(super) async fn order(
-        &self,
-        worker: WorkerIx,
-        request: ReplicaRequest,
-    ) -> Result<ReplicaReply, Unanswered> {
-        let began = Instant::now();
-        let reply = self.order_without_pause(worker, request).await;
-        self.yield_to_clients(began).await;
-        reply
-    }
-
     /// Sends a healing request to a worker, and returns its reply. If the worker lacks a body that
     /// the request names, it is sent the bodies and then the request once more.
-    pub(super) async fn order_without_pause(
+    pub(super) async fn order(
         &self,
         worker: WorkerIx,
         request: ReplicaRequest,

@@ -15,7 +15,6 @@ use tercet_healing::collect::{self, Collected};
 use tercet_healing::compare::{self, Compared};
 use tercet_healing::copy::{self, Copied, CopyJob};
 use tercet_healing::delta::{self, Delta, DeltaJob, Peer};
-use tercet_healing::in_doubt::Owner;
 use tercet_healing::instruments::Instruments;
 use tercet_healing::positions::Positions;
 use tercet_healing::rotation::Rotation;
@@ -26,15 +25,15 @@ use tercet_healing::{HealError, Peers};
 use tercet_membership::{MembersView, Seen};
 use tokio::task::JoinSet;
 
-use super::paced::Paced;
+use super::jobs::{self, job_of};
+use super::scheduled::Scheduled;
 use crate::Cluster;
 use crate::healing::ShardHealing;
 
-/// The limits and intervals of the healing schedule. They favour clients, but restore a missing replica quickly.
+/// The limits and intervals of the healing schedule.
 const TUNING: Tuning = Tuning {
     at_once: 16,
     at_once_per_worker: 8,
-    at_once_beside_clients: 3,
     // At this rate, all partitions are compared within an hour.
     routine_every: Duration::from_millis(3_500),
     first_routine: super::HEAD_START,
@@ -59,7 +58,6 @@ pub(super) struct Tasks {
     instruments: Arc<Instruments>,
     schedule: Schedule,
     rotation: Option<Rotation>,
-    paced: Arc<Paced>,
     positions: Positions,
     /// Whether this frontend has at some time owned all partitions, so that no further put of an earlier frontend
     /// can be chosen.
@@ -103,7 +101,6 @@ fn tuning_of(partitions: Partitions) -> Tuning {
     let shards = (f64::from(PARTITIONS) / partitions.count() as f64).round() as usize;
     Tuning {
         at_once_per_worker: TUNING.at_once_per_worker.div_ceil(shards),
-        at_once_beside_clients: TUNING.at_once_beside_clients.div_ceil(shards).max(2),
         routine_every: TUNING.routine_every * shards as u32,
         ..TUNING
     }
@@ -120,7 +117,6 @@ impl Tasks {
         let tuning = tuning_of(cluster.partitions);
         Self {
             rotation: Rotation::new(config.scrub_interval),
-            paced: Arc::new(Paced::new(cluster.clone())),
             cluster,
             instruments: Arc::default(),
             schedule: Schedule::new(tuning, rand::random_range(..usize::from(PARTITIONS))),
@@ -241,6 +237,7 @@ impl Tasks {
         self.cluster.healing.progress.blocked(self.blocked.len());
         let backlog = self.schedule.backlog(now);
         self.schedule_collections();
+        jobs::report(&self.cluster, &backlog, self.names.values(), &self.workers);
         self.instruments.backlog(&backlog);
         self.cluster.healing.progress.heals(HealingStatus {
             missed_keys: self.cluster.missed_keys(),
@@ -262,6 +259,7 @@ impl Tasks {
         let can_collect = self.called_for.is_empty()
             && self.workers.iter().all(|worker| self.cluster.is_available(*worker));
         let overdue = healing.tombstones.lock().overdue(|id| can_collect && !self.schedule.is_held(id));
+        healing.collection.lock().is_hindered = !cluster.slow_workers().is_empty();
         healing.collection.lock().backlog = overdue as f64 / OVERDUE_TOMBSTONES_MAX as f64;
     }
 
@@ -340,29 +338,28 @@ impl Tasks {
         let now = self.now();
         let is_available = |worker: &WorkerIx| self.cluster.is_available(*worker);
         let usable: BTreeSet<WorkerIx> = self.workers.iter().copied().filter(is_available).collect();
-        self.schedule.set_has_clients(self.cluster.has_clients());
+        let is_paused = |kind: &Kind| self.cluster.hub.scheduler().is_paused(job_of(*kind));
+        self.schedule.pause(Kind::ALL.into_iter().filter(is_paused).collect());
         while let Some(task) = self.schedule.next(now, |worker| usable.contains(&worker)) {
-            let (cluster, instruments) = (self.cluster.clone(), self.instruments.clone());
+            let (peers, instruments) =
+                (Scheduled::new(self.cluster.clone(), job_of(task.kind)), self.instruments.clone());
             match task.work {
                 Work::Copy { partition, joining } => {
-                    let run = run_copy(cluster, instruments, task.clone(), partition, joining);
+                    let run = run_copy(peers, instruments, task.clone(), partition, joining);
                     self.run(task, run);
                 }
                 Work::Compare { partition } => {
-                    let run = run_compare(cluster, instruments, task.clone(), partition);
+                    let run = run_compare(peers, instruments, task.clone(), partition);
                     self.run(task, run);
                 }
                 Work::Collect { partition } => {
-                    let selection = cluster.healing.tombstones.lock().take(partition);
-                    let run = run_collect(cluster, instruments, task.clone(), partition, selection);
+                    let selection = self.cluster.healing.tombstones.lock().take(partition);
+                    let run = run_collect(peers, instruments, task.clone(), partition, selection);
                     self.run(task, run);
                 }
                 Work::Scrub { partition } => {
-                    cluster.healing.scrubs.began(partition);
-                    match task.kind {
-                        Kind::Damage => self.run(task.clone(), run_scrub(cluster, task, partition)),
-                        _ => self.run(task.clone(), run_scrub(self.paced.clone(), task, partition)),
-                    }
+                    self.cluster.healing.scrubs.began(partition);
+                    self.run(task.clone(), run_scrub(peers, task, partition));
                 }
                 Work::Delta => {
                     let is_due = |worker: &WorkerIx| self.positions.is_due(*worker, now);
@@ -380,7 +377,7 @@ impl Tasks {
                         journal_seq: seen.journal_seq,
                     };
                     let job = DeltaJob { partitions, left_out, targets, peers: seen.map(peer).collect() };
-                    let run = run_delta(cluster, instruments, task.clone(), job);
+                    let run = run_delta(peers, instruments, task.clone(), job);
                     self.run(task, run);
                 }
             }
@@ -495,12 +492,13 @@ impl Tasks {
 }
 
 async fn run_copy(
-    cluster: Arc<Cluster>,
+    peers: Scheduled,
     instruments: Arc<Instruments>,
     task: Task,
     partition: PartitionId,
     joining: WorkerIx,
 ) -> Finished {
+    let cluster = &peers.cluster;
     let moved = |task| Finished { task, outcome: Err(HealError::Moved), found: Found::Nothing };
     let Some(group) = cluster.group(partition).filter(|group| group.is_joint()) else { return moved(task) };
     if group.replicas.contains(&joining) || !group.contains(joining) {
@@ -516,7 +514,7 @@ async fn run_copy(
         cluster.healing.progress.sent(&told, now);
         told = *now;
     };
-    let outcome = copy::copy(&*cluster, &job, &mut done, &mut progress).await;
+    let outcome = copy::copy(&peers, &job, &mut done, &mut progress).await;
     progress(&done);
     if done.is_acknowledged {
         cluster.healing.own_copies.lock().insert(partition, joining, job.epoch);
@@ -525,14 +523,14 @@ async fn run_copy(
 }
 
 async fn run_compare(
-    cluster: Arc<Cluster>,
+    peers: Scheduled,
     instruments: Arc<Instruments>,
     task: Task,
     partition: PartitionId,
 ) -> Finished {
     let mut done = Compared::default();
-    let outcome = match cluster.stable(partition) {
-        Some(group) => compare::compare(&*cluster, &group, &mut done).await,
+    let outcome = match peers.stable(partition) {
+        Some(group) => compare::compare(&peers, &group, &mut done).await,
         None => Err(HealError::Moved),
     };
     match &outcome {
@@ -543,39 +541,34 @@ async fn run_compare(
 }
 
 async fn run_collect(
-    cluster: Arc<Cluster>,
+    peers: Scheduled,
     instruments: Arc<Instruments>,
     task: Task,
     partition: PartitionId,
     selection: Selection,
 ) -> Finished {
     let mut done = Collected::default();
-    let outcome = match cluster.stable(partition) {
-        Some(group) => collect::collect(&*cluster, &group, &selection, &mut done).await,
+    let outcome = match peers.stable(partition) {
+        Some(group) => collect::collect(&peers, &group, &selection, &mut done).await,
         None => Err(HealError::Moved),
     };
     instruments.collected(&done);
-    cluster.healing.collection.lock().removed += done.collected;
+    peers.cluster.healing.collection.lock().removed += done.collected;
     Finished { task, outcome, found: Found::Collect(done) }
 }
 
-async fn run_scrub(owner: Arc<impl Owner>, task: Task, partition: PartitionId) -> Finished {
+async fn run_scrub(owner: Scheduled, task: Task, partition: PartitionId) -> Finished {
     let mut done = Scrubbed::default();
     let outcome = match owner.stable(partition) {
-        Some(group) => Box::pin(scrub::scrub(&*owner, &group, &mut done)).await,
+        Some(group) => Box::pin(scrub::scrub(&owner, &group, &mut done)).await,
         None => Err(HealError::Moved),
     };
     Finished { task, outcome, found: Found::Scrub(done) }
 }
 
-async fn run_delta(
-    cluster: Arc<Cluster>,
-    instruments: Arc<Instruments>,
-    task: Task,
-    job: DeltaJob,
-) -> Finished {
+async fn run_delta(peers: Scheduled, instruments: Arc<Instruments>, task: Task, job: DeltaJob) -> Finished {
     let mut done = Delta::default();
-    let outcome = delta::delta(&*cluster, &job, &mut done).await;
+    let outcome = delta::delta(&peers, &job, &mut done).await;
     instruments.delta(&done);
     Finished { task, outcome, found: Found::Delta(job, done) }
 }

@@ -1,0 +1,110 @@
+//! The table of jobs: every kind of work that yields to interactive commands, with its claim on their time.
+
+use std::time::Duration;
+
+/// The class of a job. The third class, interactive commands, never waits for the scheduler.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Class {
+    /// Large work that a client has asked for.
+    Bulk,
+    /// Work that the cluster does by itself.
+    Upkeep,
+}
+
+impl Class {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Bulk => "bulk",
+            Self::Upkeep => "upkeep",
+        }
+    }
+}
+
+macro_rules! jobs {
+    ($($job:ident = $name:literal, $class:ident, $weight:literal, $floor:literal, $purpose:literal;)*) => {
+        /// A kind of work that yields to interactive commands.
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+        pub enum Job { $(#[doc = $purpose] $job),* }
+
+        impl Job {
+            pub const ALL: [Self; [$($name),*].len()] = [$(Self::$job),*];
+
+            /// The job's name for operators, and its label in metrics.
+            pub const fn name(self) -> &'static str {
+                match self { $(Self::$job => $name),* }
+            }
+
+            /// One sentence that tells an operator what the job does.
+            pub const fn purpose(self) -> &'static str {
+                match self { $(Self::$job => $purpose),* }
+            }
+
+            pub const fn class(self) -> Class {
+                match self { $(Self::$job => Class::$class),* }
+            }
+
+            /// The job's window at a share of one.
+            pub(crate) const fn weight(self) -> f64 {
+                match self { $(Self::$job => $weight),* }
+            }
+
+            /// The job's smallest window while it is not urgent. It is above zero, so no job starves.
+            pub(crate) const fn floor(self) -> f64 {
+                match self { $(Self::$job => $floor),* }
+            }
+        }
+    };
+}
+
+jobs! {
+    // The columns are the name, the class, the weight, the floor and the purpose.
+    BulkCommands = "bulk-commands", Bulk, 2.0, 1.0, "Runs long pipelines and large commands.";
+    LargeValues = "large-values", Bulk, 1.0, 1.0, "Moves the pieces of large strings.";
+    Backup = "backup", Bulk, 1.0, 0.5, "Reads all keys for a backup, an export or a new follower.";
+    SiteCopy = "site-copy", Bulk, 1.0, 0.5, "Copies all keys to a second site.";
+    IndexBuild = "index-build", Bulk, 2.0, 1.0, "Reads the documents of a search index.";
+    Checkpoint = "checkpoint", Upkeep, 1.0, 0.5, "Moves changes from the transaction log to their keys.";
+    Copy = "copy", Upkeep, 1.0, 0.5, "Copies partitions to their new workers.";
+    Repair = "repair", Upkeep, 1.0, 0.5, "Repairs copies that are damaged or have missed writes.";
+    UncertainWrites = "uncertain-writes", Upkeep, 1.0, 0.5, "Settles the uncertain writes of earlier frontends.";
+    Expiry = "expiry", Upkeep, 1.0, 0.5, "Deletes expired keys.";
+    Collection = "collection", Upkeep, 1.0, 0.25, "Deletes the tombstones of deleted keys.";
+    FlushedKeys = "flushed-keys", Upkeep, 0.5, 0.15, "Deletes the keys of flushed databases.";
+    BaseBackup = "base-backup", Upkeep, 0.25, 0.1, "Writes all keys to the archive.";
+    FieldSearch = "field-search", Upkeep, 0.25, 0.1, "Looks for hashes whose fields expire.";
+    Scrub = "scrub", Upkeep, 0.125, 0.05, "Checks every stored byte against its checksum.";
+    Comparison = "comparison", Upkeep, 0.05, 0.02, "Compares the copies of each partition, as a routine.";
+    RedoLog = "redo-log", Upkeep, 0.2, 0.1, "Moves rows from a worker's redo log to its table.";
+    Purge = "purge", Upkeep, 0.2, 0.05, "Deletes the rows that a worker no longer needs.";
+}
+
+impl Job {
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|job| job.name() == name)
+    }
+
+    /// Whether an operator may pause the job, because no guarantee and no client depends on its progress.
+    pub const fn is_pausable(self) -> bool {
+        matches!(self, Self::FlushedKeys | Self::Scrub | Self::Comparison)
+    }
+
+    /// Whether the job runs in the workers. All others run in the active frontends.
+    pub const fn runs_in_workers(self) -> bool {
+        matches!(self, Self::RedoLog | Self::Purge)
+    }
+
+    /// Whether the share grows for this job. One that can wait gains nothing from the clients' last spare millisecond.
+    pub(crate) fn is_eager(self) -> bool {
+        self.weight() >= 1.0
+    }
+
+    /// The time that a step should take in a window of one. A worker's step is one statement, while a frontend's has
+    /// several round trips, between which other work gets its turn. A page of keys with their values has the most.
+    pub(crate) const fn step_time(self) -> Duration {
+        Duration::from_millis(match self {
+            _ if self.runs_in_workers() => 5,
+            Self::Backup | Self::BaseBackup | Self::SiteCopy => 100,
+            _ => 30,
+        })
+    }
+}

@@ -1,0 +1,55 @@
+//! Describes the healing tasks to the scheduler: which job each belongs to, how many are left, and how urgent they are.
+
+use std::collections::BTreeSet;
+
+use tercet_core::WorkerIx;
+use tercet_healing::schedule::{self, Kind, Task};
+use tercet_scheduler::{Backlog, Job};
+
+use crate::{Cluster, repair};
+
+/// The urgency of copies and repairs while one more failure could cost a quorum. They then always have a step under way,
+/// whatever the clients' delay.
+const MISSING_REPLICA_URGENCY: f64 = 0.2;
+
+pub(super) fn job_of(kind: Kind) -> Job {
+    match kind {
+        Kind::Copy => Job::Copy,
+        Kind::Damage | Kind::Touched | Kind::Delta => Job::Repair,
+        Kind::Collect => Job::Collection,
+        Kind::Scrub => Job::Scrub,
+        Kind::Routine => Job::Comparison,
+    }
+}
+
+/// Reports the `waiting` and the `running` tasks of a shard whose partitions lie on `workers`.
+pub(super) fn report<'a>(
+    cluster: &Cluster,
+    waiting: &schedule::Backlog,
+    running: impl Iterator<Item = &'a Task> + Clone,
+    workers: &BTreeSet<WorkerIx>,
+) {
+    let lacks_worker = !workers.iter().all(|worker| cluster.is_available(*worker));
+    for job in BTreeSet::from(Kind::ALL.map(job_of)) {
+        let kinds = Kind::ALL.into_iter().filter(|kind| job_of(*kind) == job);
+        let running = running.clone().filter(|task| job_of(task.kind) == job).count();
+        let left = running + kinds.map(|kind| waiting.of(kind)).sum::<usize>();
+        let urgency = match job {
+            Job::Copy if lacks_worker => MISSING_REPLICA_URGENCY,
+            Job::Repair if waiting.damaged > 0 => MISSING_REPLICA_URGENCY,
+            Job::Repair if !lacks_worker => {
+                MISSING_REPLICA_URGENCY.min(cluster.missed_keys() as f64 / repair::KEYS_MAX as f64)
+            }
+            Job::Collection => cluster.healing.collection.lock().urgency(),
+            _ => 0.0,
+        };
+        let obstacle = match running {
+            _ if left == 0 => None,
+            0 if lacks_worker => Some("a worker that is away"),
+            0 if job != Job::Copy && cluster.healing.progress.is_changing() => Some("the ring change"),
+            0 => None,
+            _ => (!cluster.slow_workers().is_empty()).then_some("a slow worker"),
+        };
+        cluster.report(job, Backlog { left, urgency, obstacle });
+    }
+}
