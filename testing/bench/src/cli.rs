@@ -68,7 +68,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "SIZE,…", value_delimiter = ',', default_value = "small,large")]
     pub(crate) sizes: Vec<Size>,
     /// Only these workloads, in rows that have several. The row many has disk, rates, dbsize, nothing,
-    /// backup, failover, restart, replacement and restore [default: all]
+    /// backup, bulk, flush, failover, restart, replacement and restore [default: all]
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     workloads: Vec<String>,
     /// Leave out these workloads

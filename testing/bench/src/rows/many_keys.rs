@@ -27,11 +27,19 @@ const MIX_SPAN: Span = Span { warm_up: Duration::from_secs(1), lasting: Duration
 /// would mostly show what else the machine did at that moment.
 const COUNTS: usize = 501;
 /// The length of the step in which steady clients run beside no event.
-const QUIET: Duration = Duration::from_secs(10);
+const QUIET: Duration = Duration::from_secs(30);
 /// Steady clients run this long before an event, so that they are connected.
 const BEFORE: Duration = Duration::from_secs(1);
 /// Steady clients run this long after an event, so that they see its aftermath.
 const AFTER: Duration = Duration::from_secs(4);
+/// Steady clients run this long after a flush, while its keys are deleted.
+const AFTER_FLUSH: Duration = Duration::from_secs(20);
+/// The steady clients' p99 is taken this often. The ninth decile of those has the unit [`HIGH_P99`].
+const P99_INTERVAL: Duration = Duration::from_secs(2);
+const HIGH_P99: &str = "ms (p99, 9th decile)";
+/// The steps that share a cluster. `bulk` loads another database, and `flush` flushes that.
+const STEPS: [&str; 10] =
+    ["disk", "rates", "dbsize", "nothing", "backup", "bulk", "flush", "failover", "restart", "replacement"];
 
 fn label(step: &str, keys: u64) -> String {
     format!("{step}, {keys} keys")
@@ -44,6 +52,9 @@ impl Bench<'_> {
             let keys = self.keys_of(size);
             let outcome = Box::pin(self.measure_size(keys, report)).await;
             report.note(&format!("{keys} keys"), outcome);
+            for step in ["backup", "bulk", "flush", "replacement"] {
+                report.compare(&label(step, keys), &label("nothing", keys), HIGH_P99, None);
+            }
         }
         let mut compare = |step, unit, target| {
             let [large, small] = [Size::Large, Size::Small].map(|size| label(step, self.keys_of(size)));
@@ -78,8 +89,10 @@ impl Bench<'_> {
         let backup = dir.path().join("backup");
         let mut tercet = self.start_cluster().await?;
         self.store(&tercet, keys, report).await?;
-        for step in ["disk", "rates", "dbsize", "nothing", "backup", "failover", "restart", "replacement"] {
-            if self.args.wants(step) || step == "backup" && self.args.wants("restore") {
+        for step in STEPS {
+            let is_needed =
+                step == "backup" && self.args.wants("restore") || step == "bulk" && self.args.wants("flush");
+            if self.args.wants(step) || is_needed {
                 self.progress.say(&label(step, keys));
                 let outcome = Box::pin(self.take_step(step, &mut tercet, keys, &backup, report)).await;
                 report.note(&label(step, keys), outcome);
@@ -178,23 +191,65 @@ impl Bench<'_> {
         let [active, standby] = tercet.up.active_and_standby().await?;
         let (frontends, rate) = (vec![standby.address], self.settings.rate.unwrap_or(STEADY_RATE));
         let clients = Steady::start(Plan { frontends, cycle: HALF_SET, keys: self.working_set(), rate });
-        if step == "nothing" {
-            tokio::time::sleep(QUIET).await;
-        } else {
+        let event = async {
+            if step == "nothing" {
+                tokio::time::sleep(QUIET).await;
+                return None;
+            }
             tokio::time::sleep(BEFORE).await;
             let took = match step {
                 "backup" => upkeep::transfer(tercet, "backup", backup).await,
+                "bulk" => upkeep::load_other_database(active.address, self.working_set() / 4).await,
+                "flush" => upkeep::flush_other_database(active.address).await,
                 "failover" => upkeep::fail_over(tercet, &active.name, standby.address).await,
                 _ => upkeep::replace_worker(tercet).await,
             };
+            tokio::time::sleep(if step == "flush" { AFTER_FLUSH } else { AFTER }).await;
+            Some(took)
+        };
+        let (took, p99s) = with_p99s(&clients, event).await;
+        if let Some(took) = took {
             let outcome = took.map(|took| report.took(name, took));
             report.note(name, outcome);
-            tokio::time::sleep(AFTER).await;
+        }
+        if let Some(p99) = ninth_decile(p99s) {
+            report.add(name, HIGH_P99, p99.as_secs_f64() * 1e3);
         }
         report.clients(name, clients.finish().await.0);
         if step == "failover" {
             tercet.up.node("start", &active.name).await?;
+        } else if matches!(step, "backup" | "bulk" | "flush") {
+            settle(&tercet.pids().await?).await?;
         }
         Ok(())
+    }
+}
+
+/// Runs an event, and also returns the clients' p99 of each [`P99_INTERVAL`]. An interval without any answer counts
+/// with its whole length.
+async fn with_p99s<T>(clients: &Steady, event: impl Future<Output = T>) -> (T, Vec<Duration>) {
+    let (mut event, mut p99s) = (std::pin::pin!(event), Vec::new());
+    loop {
+        if let Ok(output) = tokio::time::timeout(P99_INTERVAL, &mut event).await {
+            return (output, p99s);
+        }
+        let latency = clients.take_interval().latency.filter(|latency| latency.p99_us > 0);
+        p99s.push(latency.map_or(P99_INTERVAL, |latency| Duration::from_micros(latency.p99_us)));
+    }
+}
+
+fn ninth_decile(mut times: Vec<Duration>) -> Option<Duration> {
+    times.sort();
+    Some(times[times.len().checked_sub(1)? * 9 / 10])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ninth_decile_leaves_out_the_worst_tenth() {
+        let of = |count| ninth_decile((1..=count).rev().map(Duration::from_secs).collect());
+        assert_eq!([0, 1, 20].map(|count| of(count).map(|it| it.as_secs())), [None, Some(1), Some(18)]);
     }
 }

@@ -20,6 +20,8 @@ const SERVE_DEADLINE: Duration = Duration::from_secs(300);
 const WRITE_POLL: Duration = Duration::from_millis(10);
 /// The status is polled rarely, so that polling does not slow the cluster down.
 const STATUS_POLL: Duration = Duration::from_millis(500);
+/// A bulk load sends this many commands at once, which is more than a frontend admits at a time.
+const BULK_PIPELINE: usize = 2_000;
 /// The worker that is killed and replaced.
 const LOST: &str = "w2";
 
@@ -28,6 +30,32 @@ pub(super) async fn transfer(tercet: &Tercet, verb: &str, backup: &Path) -> anyh
     let (mut command, begun) = (tercet.up.binary.command(&[verb]), Instant::now());
     finish(command.arg(backup).arg("--data-dir").arg(tercet.up.dir()), COPY_DEADLINE).await?;
     Ok(begun.elapsed())
+}
+
+/// Stores this many keys in database 1, in long pipelines on one connection.
+pub(super) async fn load_other_database(at: SocketAddr, keys: u64) -> anyhow::Result<Duration> {
+    let (mut connection, begun, value) = (other_database(at).await?, Instant::now(), "v".repeat(100));
+    for first in (0..keys).step_by(BULK_PIPELINE) {
+        let mut pipeline = redis::pipe();
+        for n in (first..keys).take(BULK_PIPELINE) {
+            pipeline.cmd("SET").arg(format!("bulk:{n}")).arg(&value);
+        }
+        pipeline.exec_async(&mut connection).await?;
+    }
+    Ok(begun.elapsed())
+}
+
+/// Flushes database 1. The time is that of the command, after which the keys are deleted in the background.
+pub(super) async fn flush_other_database(at: SocketAddr) -> anyhow::Result<Duration> {
+    let (mut connection, begun) = (other_database(at).await?, Instant::now());
+    redis::cmd("FLUSHDB").exec_async(&mut connection).await?;
+    Ok(begun.elapsed())
+}
+
+async fn other_database(at: SocketAddr) -> anyhow::Result<redis::aio::MultiplexedConnection> {
+    let mut connection = load::connect(at).await?;
+    redis::cmd("SELECT").arg(1).exec_async(&mut connection).await?;
+    Ok(connection)
 }
 
 /// Sends DBSIZE, and fails unless the answer is `keys`.
