@@ -31,13 +31,18 @@ impl Log<'_> {
         for disks in [&outdated[..]].into_iter().chain(alone).filter(|disks| !disks.is_empty()) {
             let mut earlier = Log { only: Some(disks), ..Log::new(survivors, self.names) };
             let (mut steps, cut_off) = earlier.seal().await?;
+            // A step behind a gap may never have taken effect, so it must not displace the key's steps before the gap.
+            let mut before_gap = steps.clone();
+            before_gap.retain(|key, _| cut_off.contains_key(key));
             for (key, cut) in &cut_off {
                 cut.iter().for_each(|step| add_step(steps.entry(key.clone()).or_default(), step.clone()));
             }
-            steps.retain(|key, steps| {
+            for (key, steps) in steps.iter_mut().chain(&mut before_gap) {
                 if let Some((first, redo)) = newest.iter().find_map(|newest| newest.get(key)?.first()) {
                     steps.retain(|(position, _)| position < first && matches!(redo, Redo::Edit { .. }));
                 }
+            }
+            steps.retain(|key, steps| {
                 let may_be_missed = !key.database().is_hidden() && !survivors.is_current(key.partition());
                 may_be_missed && !steps.is_empty() && seen.insert(key.clone())
             });
@@ -46,7 +51,11 @@ impl Log<'_> {
                     Copies::read(&survivors.disks, &Vec::from_iter(keys.iter().map(exit_marker))).await?;
                 let all = Copies::read(&survivors.disks, keys).await?;
                 for ((key, copies), marker) in keys.iter().zip(all).zip(markers) {
-                    let may_be_void = !marker.versions().is_empty() || cut_off.contains_key(key);
+                    let has_marker = !marker.versions().is_empty();
+                    if let Some(steps) = before_gap.get(key).filter(|steps| !steps.is_empty()) {
+                        self.rescue(&earlier, key, steps, &copies, has_marker).await?;
+                    }
+                    let may_be_void = has_marker || cut_off.contains_key(key);
                     self.rescue(&earlier, key, &steps[key], &copies, may_be_void).await?;
                 }
             }
