@@ -20,6 +20,8 @@ use crate::socket::Transport;
 pub const OUTPUT_BYTES_MAX: usize = 1024 * 1024;
 /// How long output may wait for its client while the frontend is at its ceiling of memory.
 const STALL_AT_CEILING_MAX: Duration = Duration::from_secs(1);
+/// A client that takes this many bytes at once is reading, so its wait begins anew.
+const PROGRESS_BYTES_MIN: usize = 8 * 1024;
 /// The ceiling of memory, divided by this, is a quarter of the reserve above it.
 const OVERDRAFT_DIVISOR: usize = 28;
 
@@ -71,6 +73,9 @@ impl Output {
             }
         }
         self.buf.advance(taken);
+        if taken >= PROGRESS_BYTES_MIN {
+            self.memory_check = None;
+        }
         self.is_flushing = self.buf.is_empty() && Pin::new(stream).poll_flush(cx)?.is_pending();
         if self.buf.is_empty() {
             self.is_stalled = self.is_flushing;
