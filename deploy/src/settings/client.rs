@@ -35,7 +35,12 @@ pub(crate) fn defaults(path: &Path, client: &Client) -> Result<BTreeMap<&'static
     // Port 0 gives no address to connect to.
     let address = listen
         .and_then(|text| address::dial(text.trim_start_matches("0.0.0.0").trim_start_matches('*')).ok());
-    let has_port = |port: u16| address.as_ref().is_none_or(|it| it.ends_with(&format!(":{port}")));
+    // A file that gives only the other protocol's address may well be that of another cluster.
+    let names_other = client.address_key.is_some()
+        && listen.is_none()
+        && ["resp", "rest"].into_iter().any(|key| settings.contains_key(key));
+    let has_port =
+        |port: u16| !names_other && address.as_ref().is_none_or(|it| it.ends_with(&format!(":{port}")));
     let is_local = file.get("ephemeral", yes_no) != Some(true) && client.local_port.is_some_and(has_port);
     // A data directory tells the address, the password and the certificates of its cluster.
     if is_local || found.contains_key("data_dir") {
@@ -75,6 +80,7 @@ mod tests {
             ("rest = 'kv:81'\ntls-cert = 'c'\ntls-mode = 'allow'", None, Some("kv:81")),
             ("workers = ['a', 'b', 'c']\npassword = 'p'", None, Some("p")),
             ("id = 'w1'\npostgres = 'host=/'", None, Some("")),
+            ("resp = 6380", Some(80), None),
             ("ephemeral = true", Some(80), None),
             ("rest = '127.0.0.1:0'", None, None),
             ("datadir = 'kv'", None, None),
