@@ -20,12 +20,14 @@ use crate::socket::Transport;
 pub const OUTPUT_BYTES_MAX: usize = 1024 * 1024;
 /// How long output may wait for its client while the frontend is at its ceiling of memory.
 const STALL_AT_CEILING_MAX: Duration = Duration::from_secs(1);
+/// That time while the frontend [is overdrawn](is_overdrawn). Even a prompt client needs a round trip to make room.
+const STALL_OVERDRAWN_MAX: Duration = Duration::from_millis(100);
 /// A client that takes this many bytes at once is reading, so its wait begins anew.
 const PROGRESS_BYTES_MIN: usize = 8 * 1024;
 /// The ceiling of memory, divided by this, is a quarter of the reserve above it.
 const OVERDRAFT_DIVISOR: usize = 28;
 
-/// Whether the frontend is so far above its ceiling of memory that it cannot wait for any client to read.
+/// Whether the frontend is so far above its ceiling of memory that it can hardly wait for any client to read.
 pub(crate) fn is_overdrawn(headroom: &Headroom) -> bool {
     headroom.resident().saturating_sub(headroom.ceiling()) > headroom.ceiling() / OVERDRAFT_DIVISOR
 }
@@ -90,14 +92,13 @@ impl Output {
             self.memory_check = None;
             return Ok(());
         }
-        let timer = self.memory_check.get_or_insert_with(|| Box::pin(sleep(STALL_AT_CEILING_MAX)));
-        let mut has_waited = false;
+        let patience = if is_overdrawn(headroom) { STALL_OVERDRAWN_MAX } else { STALL_AT_CEILING_MAX };
+        let timer = self.memory_check.get_or_insert_with(|| Box::pin(sleep(patience)));
         while timer.as_mut().poll(cx).is_ready() {
-            timer.set(sleep(STALL_AT_CEILING_MAX));
-            has_waited = true;
-        }
-        if is_overdrawn(headroom) || has_waited && headroom.left() == 0 {
-            return Err(io::ErrorKind::OutOfMemory.into());
+            if headroom.left() == 0 {
+                return Err(io::ErrorKind::OutOfMemory.into());
+            }
+            timer.set(sleep(patience));
         }
         Ok(())
     }
@@ -117,6 +118,29 @@ mod tests {
 
     use super::*;
     use crate::socket::Socket;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_frontend_without_memory_keeps_a_client_for_as_long_as_that_reads() {
+        for (resident, patience) in [(1_000, STALL_AT_CEILING_MAX), (2_000, STALL_OVERDRAWN_MAX)] {
+            let (headroom, (server, mut client)) = (Headroom::new(1_000), duplex(PROGRESS_BYTES_MIN));
+            headroom.set_resident(resident);
+            let (mut server, mut output) = (Socket::new(server, Budget::new(0)), Output::default());
+            output.buf.resize(OUTPUT_BYTES_MAX, 0);
+            let mut send = || {
+                let cx = &mut Context::from_waker(std::task::Waker::noop());
+                while output.poll_write(&mut server, cx)? > 0 {}
+                output.check_memory(&headroom, cx)
+            };
+            for _ in 0..10 {
+                send().unwrap();
+                sleep(patience / 2).await;
+                client.read_exact(&mut [0; PROGRESS_BYTES_MIN]).await.unwrap();
+            }
+            send().unwrap();
+            sleep(2 * patience).await;
+            assert_eq!(send().unwrap_err().kind(), io::ErrorKind::OutOfMemory);
+        }
+    }
 
     #[tokio::test]
     async fn bytes_that_the_stream_buffers_count_as_output_until_they_are_flushed() {

@@ -60,7 +60,7 @@ async fn a_client_that_does_not_read_is_disconnected_once_the_frontend_is_at_its
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_frontend_far_above_its_ceiling_keeps_no_long_reply_and_waits_for_no_reader() {
+async fn a_frontend_far_above_its_ceiling_keeps_no_long_reply_and_hardly_waits_for_a_reader() {
     let (server, headroom) = with_headroom(64 * MIB);
     let mut client = server.connect();
     client.ask("SETRANGE k 499999 v", ":500000\r\n").await;
