@@ -556,6 +556,16 @@ impl Schedule {
         of_it.map(|(kind, _)| *kind)
     }
 
+    /// Whether a running routine comparison or scrub keeps more urgent work out of its partition.
+    pub fn is_in_the_way(&self, task: &Task) -> bool {
+        let keeps_out = match task.kind {
+            Kind::Routine => Kind::Copy..=Kind::Collect,
+            Kind::Scrub => Kind::Damage..=Kind::Damage,
+            _ => return false,
+        };
+        task.work.partition().is_some_and(|id| self.pending(id).any(|kind| keeps_out.contains(&kind)))
+    }
+
     pub fn backlog(&self, now: Duration) -> Backlog {
         let waiting = |kind| self.waiting.keys().filter(|(of, _)| *of == kind).count();
         let known = || self.places.iter().filter(|place| !place.workers.is_empty());

@@ -50,6 +50,20 @@ fn the_most_urgent_kind_goes_first() {
 }
 
 #[test]
+fn a_task_that_can_wait_is_in_the_way_only_of_work_that_it_keeps_out() {
+    let mut schedule = schedule();
+    schedule.scrub(p(1), at(0));
+    let [scrub, routine] = [0, 1_000_000].map(|now| schedule.next(at(now), |_| true).unwrap());
+    let in_the_way = |schedule: &Schedule| [&scrub, &routine].map(|task| schedule.is_in_the_way(task));
+    schedule.collect(p(1), at(0));
+    schedule.scrub(p(0), at(0));
+    assert_eq!(in_the_way(&schedule), [false, false]);
+    schedule.damaged(p(1), at(0));
+    schedule.touched(p(0), at(0));
+    assert_eq!(in_the_way(&schedule), [true, true]);
+}
+
+#[test]
 fn a_collection_waits_for_a_replica_that_is_behind_and_holds_up_nothing_else() {
     let mut schedule = schedule();
     (1..=2).for_each(|n| schedule.collect(p(n), at(0)));

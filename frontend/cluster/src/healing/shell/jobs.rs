@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use tercet_core::WorkerIx;
-use tercet_healing::schedule::{self, Kind, Task};
+use tercet_healing::schedule::{self, Kind, Schedule, Task};
 use tercet_scheduler::{Backlog, Job};
 
 use crate::{Cluster, repair};
@@ -11,6 +11,8 @@ use crate::{Cluster, repair};
 /// The urgency of copies and repairs while one more failure could cost a quorum. They then always have a step under way,
 /// whatever the clients' delay.
 const MISSING_REPLICA_URGENCY: f64 = 0.2;
+/// The urgency of a comparison or a scrub for whose partition other work waits. It then runs about as fast as that would.
+const IN_THE_WAY_URGENCY: f64 = 0.5;
 
 pub(super) fn job_of(kind: Kind) -> Job {
     match kind {
@@ -25,6 +27,7 @@ pub(super) fn job_of(kind: Kind) -> Job {
 /// Reports the `waiting` and the `running` tasks of a shard whose partitions lie on `workers`.
 pub(super) fn report<'a>(
     cluster: &Cluster,
+    schedule: &Schedule,
     waiting: &schedule::Backlog,
     running: impl Iterator<Item = &'a Task> + Clone,
     workers: &BTreeSet<WorkerIx>,
@@ -32,7 +35,8 @@ pub(super) fn report<'a>(
     let lacks_worker = !workers.iter().all(|worker| cluster.is_available(*worker));
     for job in BTreeSet::from(Kind::ALL.map(job_of)) {
         let kinds = Kind::ALL.into_iter().filter(|kind| job_of(*kind) == job);
-        let running = running.clone().filter(|task| job_of(task.kind) == job).count();
+        let own = running.clone().filter(|task| job_of(task.kind) == job);
+        let (is_in_the_way, running) = (own.clone().any(|task| schedule.is_in_the_way(task)), own.count());
         let left = running + kinds.map(|kind| waiting.of(kind)).sum::<usize>();
         let urgency = match job {
             Job::Copy if lacks_worker => MISSING_REPLICA_URGENCY,
@@ -41,12 +45,14 @@ pub(super) fn report<'a>(
                 MISSING_REPLICA_URGENCY.min(cluster.missed_keys() as f64 / repair::KEYS_MAX as f64)
             }
             Job::Collection => cluster.healing.collection.lock().urgency(),
+            _ if is_in_the_way => IN_THE_WAY_URGENCY,
             _ => 0.0,
         };
         let obstacle = match running {
             _ if left == 0 => None,
             0 if lacks_worker => Some("a worker that is away"),
             0 if job != Job::Copy && cluster.healing.progress.is_changing() => Some("the ring change"),
+            0 if job == Job::Collection && cluster.missed_keys() > 0 => Some("a worker to catch up"),
             0 => None,
             _ => (!cluster.slow_workers().is_empty()).then_some("a slow worker"),
         };

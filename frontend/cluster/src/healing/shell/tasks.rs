@@ -237,7 +237,7 @@ impl Tasks {
         self.cluster.healing.progress.blocked(self.blocked.len());
         let backlog = self.schedule.backlog(now);
         self.schedule_collections();
-        jobs::report(&self.cluster, &backlog, self.names.values(), &self.workers);
+        jobs::report(&self.cluster, &self.schedule, &backlog, self.names.values(), &self.workers);
         self.instruments.backlog(&backlog);
         self.cluster.healing.progress.heals(HealingStatus {
             missed_keys: self.cluster.missed_keys(),
