@@ -166,6 +166,12 @@ impl Snapshots {
         }
     }
 
+    /// The urgency of the most urgent snapshot. It counts for all of them, since they take their steps in turn.
+    fn urgency(&self) -> f64 {
+        let open = self.0.read().snapshots().to_vec();
+        open.iter().map(|snapshot| snapshot.ledger.lock().urgency()).fold(0.0, f64::max)
+    }
+
     fn find(&self, id: &str) -> Option<Arc<Snapshot>> {
         self.0.read().snapshots().iter().find(|snapshot| snapshot.id == id).cloned()
     }

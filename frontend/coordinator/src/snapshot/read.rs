@@ -142,7 +142,7 @@ async fn live_rows(
     snapshot: &Snapshot,
     (database, from): Place,
 ) -> Result<(Vec<Arc<Row>>, Option<Place>), OpError> {
-    let urgency = snapshot.ledger.lock().urgency();
+    let urgency = coordinator.snapshots().urgency();
     let backlog = Backlog { urgency, ..Backlog::of(Partitions::ALL.left_from(from.partition)) };
     let step = coordinator.hub().scheduler().next_step(Job::Backup, 0, || backlog).await;
     let listed =
