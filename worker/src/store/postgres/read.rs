@@ -30,8 +30,8 @@ const LARGE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The most rows that one page of a scan returns.
 const SCAN_ROWS_MAX: usize = 10_000;
 /// The fewest rows that one page looks at. A page over a stretch of tombstones comes back short or empty, but soon, and
-/// says where to go on.
-const EXAMINED_MIN: usize = 1_000;
+/// says where to go on. A higher number would make the short steps of a backup pay for rows that they do not get.
+const EXAMINED_MIN: usize = 256;
 
 /// The SQL condition that no flush of partition `p` has deleted the row `e`. It is the negation of
 /// `Row::is_flushed_by`.
