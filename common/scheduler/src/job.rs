@@ -70,11 +70,13 @@ jobs! {
     Expiry = "expiry", Upkeep, 1.0, 0.5, "Deletes expired keys.";
     Collection = "collection", Upkeep, 1.0, 0.25, "Deletes the tombstones of deleted keys.";
     FlushedKeys = "flushed-keys", Upkeep, 0.5, 0.15, "Deletes the keys of flushed databases.";
+    KeyCount = "key-count", Upkeep, 0.5, 0.25, "Estimates the number of keys, for INFO and the status.";
     BaseBackup = "base-backup", Upkeep, 0.25, 0.1, "Writes all keys to the archive.";
     FieldSearch = "field-search", Upkeep, 0.25, 0.1, "Looks for hashes whose fields expire.";
     Scrub = "scrub", Upkeep, 0.125, 0.05, "Checks every stored byte against its checksum.";
     Comparison = "comparison", Upkeep, 0.05, 0.02, "Compares the copies of each partition, as a routine.";
     RedoLog = "redo-log", Upkeep, 0.2, 0.1, "Moves rows from a worker's redo log to its table.";
+    Journal = "journal", Upkeep, 0.2, 0.1, "Deletes the oldest rows of a worker's journal.";
     Purge = "purge", Upkeep, 0.2, 0.05, "Deletes the rows that a worker no longer needs.";
 }
 
@@ -90,7 +92,7 @@ impl Job {
 
     /// Whether the job runs in the workers. All others run in the active frontends.
     pub const fn runs_in_workers(self) -> bool {
-        matches!(self, Self::RedoLog | Self::Purge)
+        matches!(self, Self::RedoLog | Self::Journal | Self::Purge)
     }
 
     /// Whether the share grows for this job. One that can wait gains nothing from the clients' last spare millisecond.

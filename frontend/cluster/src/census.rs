@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tercet_common::{Database, Databases, UnixMillis};
 use tercet_coordinator::api::{Accuracy, KeyCount, KeyCounts, OpError};
 use tercet_proto::v1::DatabaseCount;
+use tercet_scheduler::Job;
 
 use super::Cluster;
 use super::scan::count;
@@ -130,9 +131,9 @@ impl Cluster {
         Ok(counts)
     }
 
-    async fn estimate(&self) -> Result<KeyCounts, OpError> {
+    async fn estimate(&self, job: Option<Job>) -> Result<KeyCounts, OpError> {
         let writes = self.census.writes();
-        let counts = count::at_workers(self, Accuracy::Any, &[], UnixMillis::now()).await?;
+        let counts = count::at_workers(self, Accuracy::Any, &[], UnixMillis::now(), job).await?;
         self.census.record(Counted { counts: counts.clone(), writes, basis: Basis::Estimate });
         Ok(counts)
     }
@@ -173,7 +174,7 @@ impl Cluster {
         let _first = self.census.first.lock().await;
         match self.census.last() {
             Some(counts) => Ok(counts),
-            None => self.estimate().await,
+            None => self.estimate(None).await,
         }
     }
 
@@ -193,7 +194,7 @@ impl Cluster {
             let began = Instant::now();
             let counted = match written {
                 0 => self.count(Accuracy::ExactKeysAndBytes).await,
-                _ => self.estimate().await,
+                _ => self.estimate(Some(Job::KeyCount)).await,
             };
             // After a failure the last count stays.
             let now = self
@@ -204,7 +205,9 @@ impl Cluster {
             is_changing = written < FEW_KEYS || now.abs_diff(keys) > FEW_KEYS.max(keys / 50);
             (keys, counted_at) = (now, Some(began));
             if written > 0 {
-                tokio::time::sleep(pause_after_estimate(began.elapsed(), written)).await;
+                // Beside clients, most of the estimate's time was spent in the scheduler's pauses.
+                let pause_max = self.hub.scheduler().share().map_or(Duration::MAX, |_| BUSY_PAUSE_MAX);
+                tokio::time::sleep(pause_after_estimate(began.elapsed(), written).min(pause_max)).await;
             }
         }
     }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::{OptionFuture, join_all, try_join_all};
 use smallvec::SmallVec;
 use tercet_common::{Database, PARTITIONS, PartitionId, Row, UnixMillis};
 use tercet_coordinator::api::{Accuracy, KeyCount, KeyCounts, OpError, RowId};
@@ -14,6 +14,7 @@ use tercet_core::WorkerIx;
 use tercet_core::transactions::{KeyState, LoggedKey};
 use tercet_links::link::Link;
 use tercet_proto::v1;
+use tercet_scheduler::Job;
 
 use super::pages::{PAGE_TIMEOUT, View};
 use crate::Cluster;
@@ -54,12 +55,14 @@ struct Lagging {
 /// takes one replica's estimate. A slow worker is soon skipped; the full timeout applies only when a partition has no
 /// other replica.
 ///
-/// The workers leave out the keys of `logged`, which count as their states say.
+/// The workers leave out the keys of `logged`, which count as their states say. If the count is a `job`, each request is a
+/// step of it, so that the workers are not all busy at once.
 pub(crate) async fn at_workers(
     cluster: &Cluster,
     accuracy: Accuracy,
     logged: &[LoggedKey],
     now: UnixMillis,
+    job: Option<Job>,
 ) -> Result<KeyCounts, OpError> {
     let formed = cluster.formed().ok_or(OpError::STARTING)?;
     let view = View::of(formed);
@@ -86,6 +89,7 @@ pub(crate) async fn at_workers(
             async move {
                 let mut counts = KeyCounts::new();
                 for request in requests {
+                    let _step = OptionFuture::from(job.map(|job| cluster.hub.scheduler().step(job))).await;
                     let timeout =
                         if request.except.len() > REQUEST_EXCEPTIONS { PAGE_TIMEOUT } else { timeout };
                     counts = add(counts, count_at(link, request, timeout).await.ok_or(member)?);

@@ -113,7 +113,7 @@ async fn at_moment(
     logged: Vec<LoggedKey>,
 ) -> Result<ExactCount, OpError> {
     let (now, logged) = moment.for_count(logged, exceptions_max(cluster));
-    let counts = count::at_workers(cluster, accuracy, &logged, now).await?;
+    let counts = count::at_workers(cluster, accuracy, &logged, now, None).await?;
     Ok(ExactCount { counts, has_exact_bytes: logged.is_empty() })
 }
 

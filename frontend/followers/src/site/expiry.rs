@@ -11,6 +11,7 @@ use tercet_common::{Content, Database, Databases, Key, PartitionId, RowId, UnixM
 use tercet_coordinator::databases::role::Role;
 use tercet_coordinator::transaction::Intent;
 use tercet_coordinator::{Change, CommitError, Need, OpError, ScanFilter};
+use tercet_scheduler::{Backlog, Job};
 use tokio::time::{Instant, sleep};
 
 use super::Site;
@@ -133,6 +134,7 @@ impl Site {
         if is_behind || from == RowId::start_of(PartitionId::MIN) {
             let outcome = if is_behind { Err("many have waited for over a minute") } else { Ok(()) };
             self.coordinator.hub().background().note(KEEPING_UP, outcome);
+            self.coordinator.hub().scheduler().report(Job::Expiry, 0, Backlog::urgent(is_behind.into()));
         }
         Ok((page.rows.into_iter().map(|row| layout.numbering.shown_key(row.key)).collect(), page.next))
     }
@@ -140,6 +142,7 @@ impl Site {
     /// Deletes those of `keys` that have expired, and returns their number. If one is damaged, they are tried one
     /// by one, so that it holds back no other.
     async fn delete_unless_damaged(&self, keys: &[Key]) -> Result<usize, OpError> {
+        let _step = self.coordinator.hub().scheduler().step(Job::Expiry).await;
         let all = self.delete_if_expired(keys).await;
         if all != Err(OpError::Damaged) {
             return all;

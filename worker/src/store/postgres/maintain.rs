@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use tercet_scheduler::Job;
 use tokio_postgres::types::ToSql;
 
 use super::super::StoreError;
@@ -177,6 +178,7 @@ pub(super) async fn pass(session: &Session, keep: Retention) -> Result<(), Store
     session.ledger.lock().checkpointed(&checkpoint);
     let up_to = last_to_prune(session, checkpoint.seq, keep).await?;
     loop {
+        let _step = session.scheduler.step(Job::Journal).await;
         let client = session.writers.get().await?;
         let deleted = within(session.timeout, client.query_one(PRUNE, &[&up_to, &PRUNE_ROWS_MAX])).await?;
         if deleted.get::<_, i64>(0) < PRUNE_ROWS_MAX {
