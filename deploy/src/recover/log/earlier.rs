@@ -5,20 +5,23 @@
 //! is then only in their log, which the later one replaces.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tercet_common::{Content, Key};
 use tercet_core::transactions::names::exit_marker;
 use tercet_core::transactions::record::{Position, Redo};
 
-use super::{KEYS_AT_ONCE, Log, Steps, add_step};
+use super::{Amendment, KEYS_AT_ONCE, Log, Steps, add_step};
 use crate::recover::doubtful::Dropped;
 use crate::recover::report::Doubt;
 use crate::recover::versions::{Copies, Held};
 
+/// The latest steps of each key in the earlier logs, with the index of the log that has the first of them.
+type Latest = BTreeMap<Key, (usize, Vec<(Position, Redo)>)>;
+
 impl Log<'_> {
     /// Adds to the amendment the writes that only the log of outdated disks has. `newest` has the steps of the log that
-    /// stays.
+    /// stays: those before its gap, and those behind it.
     pub(super) async fn rescue_earlier_steps(&mut self, newest: [&Steps; 2]) -> anyhow::Result<()> {
         let survivors = self.survivors;
         let partition = self.names.partition();
@@ -27,50 +30,83 @@ impl Log<'_> {
         // One of these disks may in turn have trimmed steps that only another one has. The latest steps of a key count.
         outdated.sort_by_key(|index| Reverse(survivors.disks[*index].reached(partition).highest));
         let alone = outdated.chunks(1).filter(|_| outdated.len() > 1);
-        let mut seen = BTreeSet::new();
+        let (mut logs, mut before_gap, mut across_gap) = (Vec::new(), Latest::new(), Latest::new());
         for disks in [&outdated[..]].into_iter().chain(alone).filter(|disks| !disks.is_empty()) {
             let mut earlier = Log { only: Some(disks), ..Log::new(survivors, self.names) };
             let (mut steps, cut_off) = earlier.seal().await?;
-            // A step behind a gap may never have taken effect, so it must not displace the key's steps before the gap.
-            let mut before_gap = steps.clone();
-            before_gap.retain(|key, _| cut_off.contains_key(key));
+            earlier.add_missed(&mut before_gap, logs.len(), steps.clone(), newest).await?;
             for (key, cut) in &cut_off {
                 cut.iter().for_each(|step| add_step(steps.entry(key.clone()).or_default(), step.clone()));
             }
-            for (key, steps) in steps.iter_mut().chain(&mut before_gap) {
-                if let Some((first, redo)) = newest.iter().find_map(|newest| newest.get(key)?.first()) {
-                    steps.retain(|(position, _)| position < first && matches!(redo, Redo::Edit { .. }));
-                }
-            }
-            steps.retain(|key, steps| {
-                let may_be_missed = !key.database().is_hidden() && !survivors.is_current(key.partition());
-                may_be_missed && !steps.is_empty() && seen.insert(key.clone())
-            });
-            for keys in Vec::from_iter(steps.keys().cloned()).chunks(KEYS_AT_ONCE) {
+            earlier.add_missed(&mut across_gap, logs.len(), steps, newest).await?;
+            logs.push((earlier, cut_off));
+        }
+        // A step behind a gap may never have taken effect, so it must not displace the key's steps before the gap.
+        across_gap
+            .retain(|key, (_, steps)| before_gap.get(key).is_none_or(|(_, before)| end(before) < end(steps)));
+        let cut_offs = Vec::from_iter(logs.iter().map(|(_, cut_off)| cut_off).chain([newest[1]]));
+        for (latest, is_behind_gap) in [(&before_gap, false), (&across_gap, true)] {
+            for keys in Vec::from_iter(latest.keys().cloned()).chunks(KEYS_AT_ONCE) {
                 let markers =
                     Copies::read(&survivors.disks, &Vec::from_iter(keys.iter().map(exit_marker))).await?;
                 let all = Copies::read(&survivors.disks, keys).await?;
                 for ((key, copies), marker) in keys.iter().zip(all).zip(markers) {
-                    let has_marker = !marker.versions().is_empty();
-                    if let Some(steps) = before_gap.get(key).filter(|steps| !steps.is_empty()) {
-                        self.rescue(&earlier, key, steps, &copies, has_marker).await?;
-                    }
-                    let may_be_void = has_marker || cut_off.contains_key(key);
-                    self.rescue(&earlier, key, &steps[key], &copies, may_be_void).await?;
+                    let (nth, steps) = &latest[key];
+                    let may_be_void = is_behind_gap || !marker.versions().is_empty();
+                    self.rescue(&logs[*nth].0, key, steps, &copies, &cut_offs, may_be_void).await?;
                 }
             }
+        }
+        self.amendment.separate_repeated_keys();
+        Ok(())
+    }
+
+    /// Adds to `latest` those of this log's steps that the keys' replicas may have missed, and that no later log
+    /// replaces. This is the `nth` of the earlier logs, of which the latest comes first.
+    async fn add_missed(
+        &self,
+        latest: &mut Latest,
+        nth: usize,
+        all: Steps,
+        newest: [&Steps; 2],
+    ) -> anyhow::Result<()> {
+        let (survivors, disks) = (self.survivors, self.only.unwrap_or_default());
+        let [before_gap, cut_off] = newest;
+        for (key, mut steps) in all {
+            if let Some(later) = before_gap.get(&key) {
+                keep_base_of(later, &mut steps);
+            } else if let Some((first, _)) = cut_off.get(&key).and_then(|cut| cut.first()) {
+                steps.retain(|(position, _)| position < first);
+            }
+            let later = latest.get(&key).map(|(_, later)| later.clone()).unwrap_or_default();
+            keep_base_of(&later, &mut steps);
+            if steps.is_empty() || key.database().is_hidden() || survivors.is_current(key.partition()) {
+                continue;
+            }
+            if !later.is_empty() {
+                // A version that these disks lack is probably a newer base for the later edits than their steps are.
+                let copies = Copies::read(&survivors.disks, std::slice::from_ref(&key)).await?;
+                let stored = survivors.choose(&copies[0]).await?.row;
+                if stored.is_some_and(|row| !disks.iter().any(|index| copies[0].held[*index].is(&row))) {
+                    continue;
+                }
+            }
+            steps.extend(later);
+            latest.insert(key, (nth, steps));
         }
         Ok(())
     }
 
     /// Stores the value that a key's steps in the `earlier` log give it, if the disks show that nothing was written
-    /// since. If they leave that open, or if the steps `may_be_void`, the value is only saved.
+    /// since. If they leave that open, or if the steps `may_be_void`, the value is only saved. `cut_offs` has the
+    /// steps behind the gap of each log.
     async fn rescue(
         &mut self,
         earlier: &Log<'_>,
         key: &Key,
         steps: &[(Position, Redo)],
         copies: &Copies,
+        cut_offs: &[&Steps],
         may_be_void: bool,
     ) -> anyhow::Result<()> {
         let (survivors, disks) = (self.survivors, earlier.only.unwrap_or_default());
@@ -90,7 +126,11 @@ impl Log<'_> {
         // A version that the earlier disks lack is probably newer than the steps, but they may also have missed an older
         // one. If they are no replicas of the key, their lack of it says nothing.
         let has_replica = survivors.replicas(key.partition()).any(|(index, _)| disks.contains(&index));
-        if is_overtaken && stored.is_some() && has_replica {
+        let has_later_step =
+            cut_offs.iter().filter_map(|cut_off| cut_off.get(key)).flatten().any(|(position, redo)| {
+                Some(*position) > end(steps) && matches!(redo, Redo::Put(value) if *value == content)
+            });
+        if stored.is_some() && (has_later_step || is_overtaken && has_replica) {
             let doubt = Doubt::NewerThanLog;
             // Edits alone give no value, since the stored version probably has them already.
             let result = result.filter(|_| !matches!(steps, [(_, Redo::Edit { .. }), ..]));
@@ -125,4 +165,35 @@ impl Log<'_> {
         }
         Ok(())
     }
+}
+
+impl Amendment {
+    /// Leaves each key at most once under each doubt, since a file can have only one value for it. A key's second value
+    /// is from behind a gap, and moves to that file, unless the log that stays has a later one there.
+    fn separate_repeated_keys(&mut self) {
+        let mut saved = BTreeSet::new();
+        for mut dropped in std::mem::take(&mut self.dropped) {
+            if saved.contains(&(dropped.doubt, dropped.key.clone())) {
+                dropped.doubt = Doubt::BehindGap;
+                self.doubts.push((Doubt::BehindGap, dropped.key.clone()));
+            }
+            if saved.insert((dropped.doubt, dropped.key.clone())) {
+                self.dropped.push(dropped);
+            }
+        }
+        let mut named = BTreeSet::new();
+        self.doubts.retain(|doubt| named.insert(doubt.clone()));
+    }
+}
+
+/// Keeps the `steps` on which a key's `later` ones rest. There are none if those begin with a whole value.
+fn keep_base_of(later: &[(Position, Redo)], steps: &mut Vec<(Position, Redo)>) {
+    if let Some((first, redo)) = later.first() {
+        steps.retain(|(position, _)| position < first && matches!(redo, Redo::Edit { .. }));
+    }
+}
+
+/// Returns the position of the last step.
+fn end(steps: &[(Position, Redo)]) -> Option<Position> {
+    steps.last().map(|(position, _)| *position)
 }
