@@ -122,11 +122,15 @@ async fn trimmed_at_a_later_disk() -> Rig {
     rig
 }
 
+async fn put_trimmed_head(rig: &Rig, on: usize, first_segment: u64) {
+    let head = v1::LogHead { tenure: TENURE, first_segment, ..Default::default() };
+    let log = v1::TransactionLog { steps: vec![step("", Action::Head(head))], ..Default::default() };
+    rig.put(&[on], LOG.head(), 9 * first_segment, Content::string(log.encode_to_vec(), None)).await;
+}
+
 /// Trims the first segment of the log on one disk, and lets that disk prove that all others are outdated.
 async fn trim(rig: &Rig, later: usize) {
-    let head = v1::LogHead { tenure: TENURE, first_segment: 1, ..Default::default() };
-    let log = v1::TransactionLog { steps: vec![step("", Action::Head(head))], ..Default::default() };
-    rig.put(&[later], LOG.head(), 9, Content::string(log.encode_to_vec(), None)).await;
+    put_trimmed_head(rig, later, 1).await;
     let mark =
         |nth| HighWaterMark { worker: id(nth), uuid: format!("u{nth}"), boot_generation: 1, journal_seq: 99 };
     let witnesses = rig.disks.keys().copied().filter(|nth| *nth != later).map(mark).collect();
@@ -178,6 +182,94 @@ async fn a_write_in_an_earlier_log_is_saved_although_only_the_later_disk_has_the
     let saved = recover_and_read(&mut rig).await;
     assert_eq!(strings(&saved[&Doubt::OnlyInEarlierLog]), [(elsewhere.as_bytes(), "logged".into())]);
     assert_eq!(strings(&saved[&Doubt::NewerThanLog]), [(missed.as_bytes(), "logged".into())]);
+}
+
+fn set_again(name: &str) -> v1::RedoStep {
+    step(name, Action::Value("again".into()))
+}
+
+async fn put_in_second_segment(rig: &Rig, on: usize, index: u64, steps: Vec<v1::RedoStep>) {
+    let position = Some(v1::LogPosition { tenure: TENURE, batch: 10 + index });
+    let log = v1::TransactionLog { steps, position, segment: 1, ..Default::default() };
+    rig.put(&[on], LOG.slot(1, index), 10 + index, Content::string(log.encode_to_vec(), None)).await;
+}
+
+/// Disks 0 and 1 have logged a write of `k`, and this step behind a gap. Disk 2 has trimmed both.
+async fn with_an_earlier_gap(behind: v1::RedoStep) -> Rig {
+    let rig = Rig::new(3).await;
+    rig.put_head(ALL, 0).await;
+    rig.put_batch(&[0, 1], 0, vec![set("k")]).await;
+    rig.put_batch(&[0, 1], 2, vec![behind]).await;
+    trim(&rig, 2).await;
+    rig
+}
+
+#[tokio::test]
+async fn a_write_before_a_gap_in_the_log_of_an_earlier_quorum_stays() {
+    for behind in [set_again("k"), step("k", Action::Delete(true))] {
+        let mut rig = with_an_earlier_gap(behind).await;
+        rig.finish().await;
+        assert_eq!(rig.get(&key("k")), Some(text("logged")));
+    }
+}
+
+#[tokio::test]
+async fn the_values_on_both_sides_of_an_earlier_gap_are_saved_and_named_apart() {
+    let mut rig = with_an_earlier_gap(set_again("k")).await.only(&[0, 2]);
+    let saved = recover_and_read(&mut rig).await;
+    assert_eq!(strings(&saved[&Doubt::OnlyInEarlierLog]), [(&b"k"[..], "logged".into())]);
+    assert_eq!(strings(&saved[&Doubt::BehindGap]), [(&b"k"[..], "again".into())]);
+
+    let mut rig = with_an_earlier_gap(set_again("k")).await.only(&[0, 2]);
+    assert_eq!(doubts(&rig.recover().await), [(Doubt::BehindGap, "k"), (Doubt::OnlyInEarlierLog, "k")]);
+}
+
+#[tokio::test]
+async fn a_write_before_an_earlier_gap_does_not_replace_the_stored_one_from_behind_it() {
+    let mut rig = with_an_earlier_gap(set_again("k")).await;
+    rig.put(ALL, key("k"), 5, text("again")).await;
+    let saved = recover_and_read(&mut rig).await;
+    assert_eq!((saved.len(), rig.get(&key("k"))), (1, Some(text("again"))));
+    assert_eq!(strings(&saved[&Doubt::NewerThanLog]), [(&b"k"[..], "logged".into())]);
+}
+
+#[tokio::test]
+async fn a_step_behind_a_gap_in_the_newest_log_does_not_displace_an_earlier_write() {
+    let mut rig = trimmed_at_a_later_disk().await;
+    put_in_second_segment(&rig, 2, 1, vec![set_again("missed")]).await;
+    let saved = recover_and_read(&mut rig).await;
+    assert_eq!(rig.get(&key("missed")), Some(text("logged")));
+    assert_eq!(strings(&saved[&Doubt::BehindGap]), [(&b"missed"[..], "again".into())]);
+}
+
+/// Disk 0 has logged a write of `k`. Disk 1 has trimmed it, and has the `later` step at this index of the next segment.
+/// Disk 2 has trimmed both.
+async fn from_three_moments(index: u64, later: v1::RedoStep) -> Rig {
+    let rig = Rig::new(3).await;
+    rig.put_head(ALL, 0).await;
+    rig.put_batch(&[0], 0, vec![set("k")]).await;
+    put_trimmed_head(&rig, 1, 1).await;
+    put_in_second_segment(&rig, 1, index, vec![later]).await;
+    trim(&rig, 2).await;
+    put_trimmed_head(&rig, 2, 2).await;
+    rig
+}
+
+#[tokio::test]
+async fn a_step_behind_a_gap_in_one_earlier_log_does_not_displace_a_write_in_another() {
+    let mut rig = from_three_moments(1, step("k", Action::Delete(true))).await;
+    let saved = recover_and_read(&mut rig).await;
+    assert_eq!(strings(&saved[&Doubt::OnlyInEarlierLog]), [(&b"k"[..], "logged".into())]);
+}
+
+#[tokio::test]
+async fn an_edit_in_one_earlier_log_is_saved_with_its_base_from_another() {
+    let end = 4_000_000_000_000;
+    let expire = v1::RedoStep { expires_at_ms: Some(end), ..step("k", Action::Edits(Bytes::new())) };
+    let mut rig = from_three_moments(0, expire).await;
+    let saved = recover_and_read(&mut rig).await;
+    let [only] = &saved[&Doubt::OnlyInEarlierLog][..] else { panic!("{saved:?}") };
+    assert_eq!((only.value.string(), only.expires_at), (Some("logged".into()), Some(UnixMillis(end))));
 }
 
 /// Disk 2 was too full for the repair of the overflow row, and has collected tombstones all the same.
