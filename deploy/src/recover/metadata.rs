@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use tercet_common::{Content, PartitionId, Row};
+use tercet_common::{Content, Key, PartitionId, Row};
 use tercet_core::transactions::names::{self, Names};
 
 use super::log;
@@ -31,6 +31,16 @@ pub(super) enum Fate {
 }
 
 impl Metadata {
+    /// Returns which of the clients' definitions a hidden key stores, if any.
+    pub(super) fn defined_in(key: &Key) -> Option<Self> {
+        let homes = [
+            (Self::Users, names::users()),
+            (Self::Functions, names::functions()),
+            (Self::Indexes, names::indexes()),
+        ];
+        homes.into_iter().find(|(_, home)| home == key).map(|(metadata, _)| metadata)
+    }
+
     /// A sentence for the report, with the consequence or the remedy.
     pub(super) fn explanation(self, fate: Fate) -> String {
         let (subject, consequence) = match self {

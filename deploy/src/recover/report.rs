@@ -263,6 +263,11 @@ impl Findings {
         if key.is_some_and(|key| key.database() == Database::RECEIPTS) {
             return;
         }
+        if matches!(doubt, Doubt::OnlyInEarlierLog | Doubt::NewerThanLog | Doubt::BehindGap)
+            && let Some(metadata) = key.and_then(Metadata::defined_in)
+        {
+            self.metadata.entry(metadata).or_insert(Fate::Outdated);
+        }
         let doubted = self.doubts.entry(doubt).or_default();
         doubted.count += 1;
         if let Some(key) = key.filter(|_| doubted.keys.len() < self.named_keys_max) {

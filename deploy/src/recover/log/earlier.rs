@@ -13,6 +13,7 @@ use tercet_core::transactions::record::{Position, Redo};
 
 use super::{Amendment, KEYS_AT_ONCE, Log, Steps, add_step};
 use crate::recover::doubtful::Dropped;
+use crate::recover::metadata::Metadata;
 use crate::recover::report::Doubt;
 use crate::recover::versions::{Copies, Held};
 
@@ -80,7 +81,8 @@ impl Log<'_> {
             }
             let later = latest.get(&key).map(|(_, later)| later.clone()).unwrap_or_default();
             keep_base_of(&later, &mut steps);
-            if steps.is_empty() || key.database().is_hidden() || survivors.is_current(key.partition()) {
+            let is_internal = key.database().is_hidden() && Metadata::defined_in(&key).is_none();
+            if steps.is_empty() || is_internal || survivors.is_current(key.partition()) {
                 continue;
             }
             if !later.is_empty() {
@@ -99,7 +101,7 @@ impl Log<'_> {
 
     /// Stores the value that a key's steps in the `earlier` log give it, if the disks show that nothing was written
     /// since. If they leave that open, or if the steps `may_be_void`, the value is only saved. `cut_offs` has the
-    /// steps behind the gap of each log.
+    /// steps behind the gap of each log. Users, functions and search indexes are only named in the report.
     async fn rescue(
         &mut self,
         earlier: &Log<'_>,
@@ -154,6 +156,7 @@ impl Log<'_> {
             && !may_be_void;
         if let [(_, Redo::Put(value))] = steps
             && is_unchanged
+            && !key.database().is_hidden()
             && survivors.is_readable(key, value, &later_edits).await?
         {
             self.amendment.rows.push(survivors.new_row(key.clone(), value.clone()));

@@ -272,6 +272,34 @@ async fn an_edit_in_one_earlier_log_is_saved_with_its_base_from_another() {
     assert_eq!((only.value.string(), only.expires_at), (Some("logged".into()), Some(UnixMillis(end))));
 }
 
+#[tokio::test]
+async fn changes_of_users_and_functions_that_only_an_earlier_log_has_are_named() {
+    let homes =
+        [(names::users(), "ACL LIST"), (names::functions(), "FUNCTION LIST"), (names::indexes(), "FT._LIST")];
+    for (stored, is_missed) in [("old", true), ("logged", false)] {
+        let (mut rig, mut steps) = (Rig::new(3).await, Vec::new());
+        rig.put_head(ALL, 0).await;
+        for (home, _) in &homes {
+            rig.put(ALL, home.clone(), 1, text(stored)).await;
+            steps.push(v1::RedoStep {
+                key: home.bytes(),
+                database: home.database().get().into(),
+                ..set("k")
+            });
+        }
+        rig.put_batch(ALL, 0, steps).await;
+        trim(&rig, 2).await;
+        let report = rig.recover().await.to_string();
+        for (home, advice) in &homes {
+            assert_eq!(
+                (report.contains(*advice), rig.get(home)),
+                (is_missed, Some(text(stored))),
+                "{report}"
+            );
+        }
+    }
+}
+
 /// Disk 2 was too full for the repair of the overflow row, and has collected tombstones all the same.
 #[tokio::test]
 async fn a_large_logged_value_is_replayed_although_a_later_disk_lacks_its_overflow_row() {
