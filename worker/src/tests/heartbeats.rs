@@ -1,8 +1,10 @@
 use std::pin::Pin;
+use std::time::Duration;
 
 use futures_util::Stream;
 use tercet_proto::v1::controller_server::{Controller, ControllerServer};
 use tokio::net::TcpListener;
+use tokio::time::{Instant, timeout_at};
 use tokio_stream::wrappers::TcpListenerStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
@@ -84,8 +86,9 @@ async fn a_failing_database_is_reported_in_the_next_heartbeat() {
     let config = Config { frontends: vec![address], advertise: Some("w1.example:7380".into()), ..config() };
     let worker = Worker::start(config, store.clone(), None).await.unwrap();
     let mut next_with = async |committing: bool| {
+        let deadline = Instant::now() + Duration::from_secs(60);
         loop {
-            let beat = beats.recv().await.unwrap().1;
+            let beat = timeout_at(deadline, beats.recv()).await.expect("a heartbeat shows it").unwrap().1;
             assert_eq!(beat.address, "w1.example:7380");
             if beat.health.unwrap().database_commits == committing {
                 return;
@@ -93,12 +96,16 @@ async fn a_failing_database_is_reported_in_the_next_heartbeat() {
         }
     };
     next_with(true).await;
-    store.state.lock().test_commits.push_back(StoreError::Timeout("the disk hangs".into()));
+    // A stream that is slow or connects again skips heartbeats, so each failure lasts until it is seen.
+    store.state.lock().test_commits.extend(vec![StoreError::Timeout("the disk hangs".into()); 10_000]);
     next_with(false).await;
+    store.state.lock().test_commits.clear();
     next_with(true).await;
     assert!(worker.engine().is_open(), "slow is not lost");
+    store.state.lock().openings.extend(vec![StoreError::Unreachable("starting up".into()); 10_000]);
     store.state.lock().test_commits.push_back(StoreError::Unreachable("connection reset".into()));
     next_with(false).await;
+    store.state.lock().openings.clear();
     next_with(true).await;
     assert_eq!(store.state.lock().generation, 2, "it was opened again");
     worker.stop().await.unwrap();
