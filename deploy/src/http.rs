@@ -180,7 +180,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_refused_connection_is_reported_by_its_root_cause() {
-        let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        // The calling end of a connection refuses others, and keeps its port from the listeners of other tests.
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let caller = socket.connect(listener.local_addr().unwrap()).await.unwrap();
+        let port = caller.local_addr().unwrap().port();
         let error = Client::new("http:")
             .unwrap()
             .get(&format!("http://127.0.0.1:{port}/"), None, Duration::from_secs(30))

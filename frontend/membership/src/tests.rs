@@ -14,7 +14,7 @@ use tercet_config::{RingWorker, Secret};
 use tercet_proto::v1;
 use tercet_proto::v1::controller_client::ControllerClient;
 use tercet_proto::v1::replica_server::{Replica, ReplicaServer};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -54,6 +54,15 @@ fn timing() -> Timing {
 
 async fn frontend(workers: &[&str]) -> MembershipHandle {
     start_with(&config(workers), Incarnation(7), timing(), Routes::default()).await.unwrap()
+}
+
+/// Returns an address at which nobody listens, and a socket that keeps other tests from getting its port. Only Linux
+/// lets a frontend listen beside such a socket, so the port is not reserved on other systems.
+fn reserved_port() -> (SocketAddr, Option<TcpSocket>) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+    (socket.local_addr().unwrap(), cfg!(target_os = "linux").then_some(socket))
 }
 
 /// Stores the ring register and peer progress, like the real Replica service.
@@ -312,10 +321,9 @@ async fn a_worker_that_moved_is_found_at_its_new_address() {
 async fn a_member_that_could_not_be_reached_is_asked_again() {
     let frontend = frontend(&["w1"]).await;
     let w1 = Worker::start("w1").await;
-    let nobody = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (nobody, _reserved) = reserved_port();
     let mut message = w1.message();
-    message.address = nobody.local_addr().unwrap().to_string();
-    drop(nobody);
+    message.address = nobody.to_string();
     let mut beating = beat_to(&frontend, message, None).await.unwrap();
     assert!(frontend.ring().borrow().is_none());
     beating.message.address = w1.address.to_string();

@@ -40,7 +40,10 @@ pub(super) type Beats = mpsc::UnboundedReceiver<(Option<String>, v1::HeartbeatRe
 pub(super) async fn frontend(
     address: &str,
 ) -> (String, Beats, CancellationToken, tokio::task::JoinHandle<()>) {
-    let listener = TcpListener::bind(address).await.unwrap();
+    frontend_on(TcpListener::bind(address).await.unwrap())
+}
+
+fn frontend_on(listener: TcpListener) -> (String, Beats, CancellationToken, tokio::task::JoinHandle<()>) {
     let address = listener.local_addr().unwrap().to_string();
     let (sender, beats) = mpsc::unbounded_channel();
     let stop = CancellationToken::new();
@@ -113,14 +116,18 @@ async fn a_failing_database_is_reported_in_the_next_heartbeat() {
 
 #[tokio::test]
 async fn a_frontend_that_comes_back_hears_from_the_worker_again() {
-    let (address, mut beats, stop, task) = frontend("127.0.0.1:0").await;
+    // The port stays bound between the two frontends, so that no other test gets it.
+    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    port.set_nonblocking(true).unwrap();
+    let listener = || TcpListener::from_std(port.try_clone().unwrap()).unwrap();
+    let (address, mut beats, stop, task) = frontend_on(listener());
     let (store, _) = ScriptedStore::new();
-    let config = Config { frontends: vec![address.clone()], ..config() };
+    let config = Config { frontends: vec![address], ..config() };
     let worker = Worker::start(config, store, None).await.unwrap();
     beats.recv().await.unwrap();
     stop.cancel();
     task.await.unwrap();
-    let (_, mut beats, ..) = frontend(&address).await;
+    let (_, mut beats, ..) = frontend_on(listener());
     beats.recv().await.unwrap();
     worker.stop().await.unwrap();
 }

@@ -84,8 +84,8 @@ fn with_member(config: &RingConfig, worker: &str, uuid: String) -> RingConfig {
 
 #[tokio::test]
 async fn a_frontend_that_lost_its_state_finds_the_ring_with_the_workers() {
-    let frontend = quick_frontend(&THREE, ANY_PORT).await;
-    let address = frontend.local_addr();
+    let (address, _reserved) = reserved_port();
+    let frontend = quick_frontend(&THREE, address).await;
     let mut machines = Machines::new(&["w1", "w2", "w3", "w4"], address);
     machines.start_all().await;
     let first = formed(&frontend).await;
@@ -110,8 +110,8 @@ async fn a_frontend_that_lost_its_state_finds_the_ring_with_the_workers() {
 
 #[tokio::test]
 async fn whichever_of_three_is_missing_after_a_power_cut_the_others_serve() {
-    let frontend = quick_frontend(&THREE, ANY_PORT).await;
-    let address = frontend.local_addr();
+    let (address, _reserved) = reserved_port();
+    let frontend = quick_frontend(&THREE, address).await;
     let mut machines = Machines::new(&THREE, address);
     machines.start_all().await;
     let ring = formed(&frontend).await;
@@ -194,8 +194,8 @@ async fn a_restored_disk_is_recognised_and_joins_under_a_new_identity() {
 
 #[tokio::test]
 async fn a_rollback_that_only_the_worker_itself_has_seen_costs_its_identity() {
-    let frontend = quick_frontend(&THREE, ANY_PORT).await;
-    let address = frontend.local_addr();
+    let (address, _reserved) = reserved_port();
+    let frontend = quick_frontend(&THREE, address).await;
     let mut machines = Machines::new(&THREE, address);
     machines.start_all().await;
     formed(&frontend).await;
@@ -222,8 +222,10 @@ async fn a_rollback_that_only_the_worker_itself_has_seen_costs_its_identity() {
 
 #[tokio::test]
 async fn a_clone_stays_out_even_while_its_original_and_the_frontend_restart() {
-    let frontend = frontend(&THREE).await;
-    let address = frontend.local_addr();
+    let (address, _reserved) = reserved_port();
+    let mut config = config(&THREE);
+    config.grpc_listen = address;
+    let frontend = start_with(&config, Incarnation(7), timing(), Routes::default()).await.unwrap();
     let patient =
         |ids| Machines { heartbeat_interval: Duration::from_secs(2), ..Machines::new(ids, address) };
     let (mut machines, mut clones) = (patient(&THREE[..]), patient(&THREE[..1]));
