@@ -191,6 +191,12 @@ mod tests {
             let part = TcpListener::bind(address).unwrap();
             assert!(std::net::TcpStream::connect(address).is_ok());
             drop(part);
+            // A child that another test has forked holds a copy of the listener until it runs its program.
+            let began = std::time::Instant::now();
+            while std::net::TcpStream::connect(address).is_ok() {
+                assert!(began.elapsed().as_secs() < 60, "the listener stays open");
+                std::thread::sleep(std::time::Duration::from_millis(10));
+            }
         }
         assert!(std::net::TcpStream::connect(address).is_err(), "to keep it is not to listen");
     }
