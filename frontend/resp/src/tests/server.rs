@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tercet_config::{Config, Secret};
-use tercet_coordinator::gated::{GatedEngine, engine};
+use tercet_coordinator::gated::{GatedEngine, HANG, engine};
 use tercet_session::command::table::TABLE;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -54,7 +54,11 @@ async fn a_client_library_speaks_both_versions() {
     for protocol in ["resp2", "resp3"] {
         let url = format!("redis://:secret@{}/0?protocol={protocol}", server.address);
         let client = redis::Client::open(url).unwrap();
-        let mut connection = client.get_multiplexed_async_connection().await.unwrap();
+        // By default the library waits only half a second for a reply.
+        let config = redis::AsyncConnectionConfig::new()
+            .set_connection_timeout(Some(HANG))
+            .set_response_timeout(Some(HANG));
+        let mut connection = client.get_multiplexed_async_connection_with_config(&config).await.unwrap();
         let values: (String, Option<String>, String) = redis::pipe()
             .cmd("SET")
             .arg("k")

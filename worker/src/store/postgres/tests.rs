@@ -94,9 +94,7 @@ fn config(database: &str) -> Config {
 }
 
 fn store(database: &str) -> PostgresStore {
-    let mut store = PostgresStore::new(&config(database)).unwrap();
-    store.lock_timeout = Duration::from_millis(500);
-    store
+    PostgresStore::new(&config(database)).unwrap()
 }
 
 async fn connect(database: &str) -> Client {
@@ -306,14 +304,14 @@ async fn an_orphaned_backend_is_ended_before_anything_is_read() {
 #[tokio::test]
 async fn a_backend_that_does_not_end_keeps_the_store_shut() {
     let (database, _) = database().await;
-    let mut config = config(&database);
-    config.statement_timeout = Duration::from_millis(500);
-    let store = PostgresStore::new(&config).unwrap();
-    store.open().await.unwrap();
+    let mut store = opened(&database).await;
     put(&store, row("k", 1, "v")).await;
     let (orphan, pid) = orphan(&database).await;
     kill(pid, Signal::SIGSTOP).unwrap();
+    // Only the opening that has to fail gets a short timeout.
+    let usual = std::mem::replace(&mut store.target.statement_timeout, Duration::from_millis(500));
     let stopped = store.open().await;
+    store.target.statement_timeout = usual;
     kill(pid, Signal::SIGCONT).unwrap();
     assert!(matches!(stopped, Err(StoreError::Timeout(_))), "{stopped:?}");
     // The backend ends once it handles the signal.
@@ -460,7 +458,7 @@ async fn an_error_of_the_server_aborts_cleanly() {
     let mut config = config(&database);
     config.statement_timeout = Duration::from_secs(1);
     let store = PostgresStore::new(&config).unwrap();
-    store.open().await.unwrap();
+    until("the store opens", async || store.open().await.is_ok()).await;
     put(&store, row("k", 1, "v")).await;
     admin.batch_execute(LOCK_ALL_ROWS).await.unwrap();
     let outcome = store.commit(batch([row("k", 2, "too late")])).await;
