@@ -100,6 +100,10 @@ async fn shutdown_lets_commands_in_flight_finish() {
     server.engine.hold();
     client.write_all(b"SET k v\r\nGET k\r\n").await.unwrap();
     server.engine.until_submitted(before + 1).await;
+    // The connection's turn may have ended between the two commands. Its next turn starts the GET, and comes at the
+    // latest during the second yield.
+    tokio::task::yield_now().await;
+    tokio::task::yield_now().await;
     server.shutdown.cancel();
     server.engine.release();
     assert_eq!(rest(client).await, "+OK\r\n$1\r\nv\r\n");
