@@ -251,8 +251,8 @@ impl Engine {
             }
             replica.inherit_leases(lease, self.now_us());
             replica.open(partitions);
+            self.open.send_replace(true);
         });
-        self.open.send_replace(true);
         Ok(())
     }
 
@@ -346,7 +346,12 @@ impl Engine {
         let (result, answers, work) = {
             let mut replica = self.replica.lock();
             let result = f(&mut replica);
-            (result, replica.take_answers(), replica.work())
+            let (answers, work) = (replica.take_answers(), replica.work());
+            // Outside the lock, a delayed thread could close a store that has been reopened meanwhile.
+            if work.reopen && self.open.send_if_modified(std::mem::take) {
+                self.lost.notify_one();
+            }
+            (result, answers, work)
         };
         // A needless wake-up costs only one check under the lock.
         if work.commit {
@@ -369,9 +374,6 @@ impl Engine {
         }
         if work.conflict {
             self.conflicts.notify_one();
-        }
-        if work.reopen && self.open.send_if_modified(std::mem::take) {
-            self.lost.notify_one();
         }
         self.deliver(answers);
         result
