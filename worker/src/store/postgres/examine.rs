@@ -40,7 +40,7 @@ pub async fn examine(config: &Config) -> Result<Option<Examined>, StoreError> {
     let mut store = PostgresStore::new(config)?;
     let timeout = store.target.timeout();
     let Control { client, driver, lost } = store.connect().await?;
-    open::lock(&client, &store.target, store.lock_timeout).await?;
+    open::lock(&client, &store.target).await?;
     let Some(owner) = owner(&client, timeout).await? else { return Ok(None) };
     checks::database(&client, &owner, timeout).await?;
     let worker = WorkerId::new(&owner.worker_id).map_err(|error| StoreError::Broken(error.to_string()))?;

@@ -97,8 +97,6 @@ use super::{
 };
 use crate::Config;
 
-/// How long to wait for another holder to release the database's lock.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long [`Store::close`] waits for the control connection to end in order.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -110,7 +108,6 @@ const REPAIRS_MAX: usize = 2;
 pub struct PostgresStore {
     target: Target,
     owner: Owner,
-    lock_timeout: Duration,
     wants_prefix_index: bool,
     metrics: Arc<Metrics>,
     opened: RwLock<Option<Opened>>,
@@ -239,7 +236,6 @@ impl PostgresStore {
         Ok(Self {
             target: Target::new(config)?,
             owner: Owner::of(config),
-            lock_timeout: LOCK_TIMEOUT,
             wants_prefix_index: config.prefix_index,
             metrics: Arc::new(Metrics::new()),
             opened: RwLock::new(None),
@@ -304,7 +300,7 @@ impl PostgresStore {
                 "a power cut can lose acknowledged writes: set wal_sync_method = fsync_writethrough in PostgreSQL"
             );
         }
-        open::lock(&control, target, self.lock_timeout).await?;
+        open::lock(&control, target).await?;
         open::end_other_backends(&control, timeout).await?;
         if is_broken {
             history::restore(&control, timeout).await?;

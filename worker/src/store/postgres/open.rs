@@ -36,14 +36,17 @@ pub(super) mod migrations {
     refinery::embed_migrations!("migrations");
 }
 
-/// Takes the advisory lock for the life of the connection. Waits up to `lock_timeout`, because a
+/// How long to wait for another holder to release the database's lock.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Takes the advisory lock for the life of the connection. Waits up to [`LOCK_TIMEOUT`], because a
 /// crashed predecessor holds it until PostgreSQL notices the closed socket.
-pub(super) async fn lock(client: &Client, target: &Target, lock_timeout: Duration) -> Result<(), StoreError> {
+pub(super) async fn lock(client: &Client, target: &Target) -> Result<(), StoreError> {
     const HOLDER: &str = "SELECT a.pid, a.application_name FROM pg_locks AS l JOIN pg_stat_activity AS a USING (pid) \
          WHERE l.locktype = 'advisory' AND l.granted AND l.objsubid = 1 \
          AND (l.classid::bigint << 32 | l.objid::bigint) = $1 AND a.datname = current_database()";
     let timeout = target.timeout();
-    let deadline = Instant::now() + lock_timeout;
+    let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         let take = client.query_one("SELECT pg_try_advisory_lock($1)", &[&LOCK_KEY]);
         if within(timeout, take).await?.get(0) {
