@@ -46,8 +46,8 @@ async fn long_a_large_filter_survives_a_restart_a_crash_and_a_restore() {
     cluster.crash_frontend().await;
     check(&cluster).await;
     assert_eq!(cluster.rest().get("/v1/kv/seen").await.json()["value"]["items"], ITEMS);
-    let found = cluster.client().await.command("SCAN 0 COUNT 1000 TYPE MBbloom--").await;
-    assert_eq!(found, Reply::Array(vec![Reply::bulk("0"), Reply::Array(vec![Reply::bulk("seen")])]));
+    let found = cluster.client().await.scan("COUNT 1000 TYPE MBbloom--").await;
+    assert_eq!(found, [Reply::bulk("seen")]);
 
     let [backup, lines, rdb] =
         ["backup", "a.jsonl", "a.rdb"].map(|name| format!("{}/{name}", files.path().display()));

@@ -31,18 +31,7 @@ async fn every_listing_shows_a_key_that_a_running_script_renews_and_no_other_exp
         for command in ["KEYS *", "FT.SEARCH docs * NOCONTENT"] {
             listings.push((command, client.command(command).await.to_string()));
         }
-        let (mut cursor, mut scanned) = ("0".to_owned(), String::new());
-        loop {
-            let page = client.command(&format!("SCAN {cursor} COUNT 1000")).await;
-            let Reply::Array(page) = page else { panic!("{page:?}") };
-            let [Reply::Bulk(next), keys] = &page[..] else { panic!("{page:?}") };
-            scanned.push_str(&keys.to_string());
-            cursor = String::from_utf8_lossy(next).into_owned();
-            if cursor == "0" {
-                break;
-            }
-        }
-        listings.push(("SCAN", scanned));
+        listings.push(("SCAN", Reply::Array(client.scan("COUNT 1000").await).to_string()));
         listings.push(("REST", cluster.rest().get("/v1/kv").await.text().to_owned()));
         let count = client.command("DBSIZE").await;
         assert_eq!(client.command("SET stop 1").await, Reply::ok());

@@ -55,7 +55,7 @@ async fn a_large_document_survives_a_restart_and_a_crash() {
     assert!(document(&cluster, "copy").await == copied);
     assert!(cluster.rest().get("/v1/kv/shop").await.json()["value"] == model);
     assert_eq!(cluster.rest().get("/v1/json/shop?path=$.orders.n1.count").await.text(), "[2]");
-    let found = cluster.client().await.command("SCAN 0 COUNT 1000 TYPE ReJSON-RL MATCH s*").await;
-    assert_eq!(found, Reply::Array(vec![Reply::bulk("0"), Reply::Array(vec![Reply::bulk("shop")])]));
+    let found = cluster.client().await.scan("COUNT 1000 TYPE ReJSON-RL MATCH s*").await;
+    assert_eq!(found, [Reply::bulk("shop")]);
     cluster.stop().await;
 }

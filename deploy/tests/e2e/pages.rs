@@ -100,17 +100,7 @@ async fn values_in_pages_survive_eviction_sweeps_and_a_crash() {
         both.redis.call(&["llen", "list"]).unwrap()
     );
     assert!(cluster.rest().get("/api/kv/set").await.text().len() > 100 * ELEMENTS);
-    let (mut client, mut cursor, mut found) = (cluster.client().await, "0".to_owned(), Vec::new());
-    loop {
-        let page = client.command(&format!("scan {cursor} count 1000 type string match text")).await;
-        let Reply::Array(page) = page else { panic!("{page:?}") };
-        let [Reply::Bulk(next), Reply::Array(keys)] = &page[..] else { panic!("{page:?}") };
-        found.extend_from_slice(keys);
-        cursor = String::from_utf8_lossy(next).into_owned();
-        if cursor == "0" {
-            break;
-        }
-    }
+    let found = cluster.client().await.scan("count 1000 type string match text").await;
     assert_eq!(found, [Reply::bulk("text")]);
     cluster.stop().await;
 }

@@ -28,6 +28,21 @@ impl Client {
         self.call(&line.split(' ').collect::<Vec<_>>()).await
     }
 
+    /// Runs a SCAN with these options to its end, which one call need not reach, and returns the keys.
+    pub(crate) async fn scan(&mut self, options: &str) -> Vec<Reply> {
+        let (mut cursor, mut found) = ("0".to_owned(), Vec::new());
+        loop {
+            let page = self.command(&format!("SCAN {cursor} {options}")).await;
+            let Reply::Array(page) = page else { panic!("{page:?}") };
+            let [Reply::Bulk(next), Reply::Array(keys)] = &page[..] else { panic!("{page:?}") };
+            found.extend_from_slice(keys);
+            cursor = String::from_utf8_lossy(next).into_owned();
+            if cursor == "0" {
+                return found;
+            }
+        }
+    }
+
     pub(crate) async fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Reply {
         self.send(&encode(args)).await;
         self.reply().await
