@@ -35,7 +35,7 @@ pub(super) struct Amendment {
     pub(super) rows: Vec<Row>,
     pub(super) doubts: Vec<(Doubt, Key)>,
     /// The values that are lost with a doubt: those of steps that are not replayed, and those that the replay of an
-    /// incomplete log overwrites.
+    /// incomplete log or a write from an earlier log overwrites.
     pub(super) dropped: Vec<Dropped>,
     /// The keys that the replay will write, each with its edits unless the log has its whole value.
     pub(super) replayed: BTreeMap<Key, Option<Vec<u8>>>,

@@ -159,6 +159,10 @@ impl Log<'_> {
             && !key.database().is_hidden()
             && survivors.is_readable(key, value, &later_edits).await?
         {
+            // The earlier log may have lost a later batch. The replay of an incomplete log saves the value itself.
+            if !(self.is_incomplete && self.amendment.replayed.contains_key(key)) {
+                self.amendment.dropped.push(Dropped::whole(Doubt::LogIncomplete, key.clone(), content));
+            }
             self.amendment.rows.push(survivors.new_row(key.clone(), value.clone()));
             self.amendment.replayed_databases.insert(key.database());
             self.amendment.doubts.push((Doubt::FromEarlierLog, key.clone()));

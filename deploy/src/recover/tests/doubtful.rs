@@ -242,6 +242,22 @@ async fn a_step_behind_a_gap_in_the_newest_log_does_not_displace_an_earlier_writ
     assert_eq!(strings(&saved[&Doubt::BehindGap]), [(&b"missed"[..], "again".into())]);
 }
 
+#[tokio::test]
+async fn a_stored_value_that_an_earlier_log_replaces_is_saved_once() {
+    for later in [Vec::new(), vec![expire("old")]] {
+        let mut rig = trimmed_at_a_later_disk().await;
+        put_in_second_segment(&rig, 2, 0, later).await;
+        let saved = recover_and_read(&mut rig).await;
+        assert_eq!(rig.get(&key("old")), Some(text("logged")));
+        assert_eq!(strings(&saved[&Doubt::LogIncomplete]), [(&b"old"[..], "v".into())]);
+        assert!(!saved.contains_key(&Doubt::BehindGap));
+    }
+}
+
+fn expire(name: &str) -> v1::RedoStep {
+    v1::RedoStep { expires_at_ms: Some(4_000_000_000_000), ..step(name, Action::Edits(Bytes::new())) }
+}
+
 /// Disk 0 has logged a write of `k`. Disk 1 has trimmed it, and has the `later` step at this index of the next segment.
 /// Disk 2 has trimmed both.
 async fn from_three_moments(index: u64, later: v1::RedoStep) -> Rig {
