@@ -258,6 +258,14 @@ fn expire(name: &str) -> v1::RedoStep {
     v1::RedoStep { expires_at_ms: Some(4_000_000_000_000), ..step(name, Action::Edits(Bytes::new())) }
 }
 
+#[tokio::test]
+async fn a_lost_value_in_the_newest_log_does_not_displace_an_earlier_write() {
+    let mut rig = trimmed_at_a_later_disk().await;
+    put_in_second_segment(&rig, 2, 0, vec![step("missed", Action::OverflowRow("lost".into()))]).await;
+    rig.finish().await;
+    assert_eq!((rig.is_void("missed"), rig.get(&key("missed"))), (true, Some(text("logged"))));
+}
+
 /// Disk 0 has logged a write of `k`. Disk 1 has trimmed it, and has the `later` step at this index of the next segment.
 /// Disk 2 has trimmed both.
 async fn from_three_moments(index: u64, later: v1::RedoStep) -> Rig {
