@@ -134,14 +134,23 @@ async fn amend(survivors: &Survivors, names: Names) -> anyhow::Result<Amendment>
                 .await?;
         }
     }
+    log.rescue_earlier_steps([&steps, &cut_off]).await?;
+    let written = BTreeMap::from_iter(log.amendment.rows.iter().map(|row| (&row.key, row)));
+    let mut behind_gap: Vec<Dropped> = Vec::new();
     for (key, cut) in &cut_off {
-        let stored = survivors.version(key).await?.map_or(Content::Tombstone, |row| row.content);
+        let stored = match written.get(key) {
+            Some(rescued) => rescued.content.clone(),
+            None => survivors.version(key).await?.map_or(Content::Tombstone, |row| row.content),
+        };
         let all = [steps.get(key).map_or(&[][..], Vec::as_slice), cut].concat();
         let result = log.result(Doubt::BehindGap, key, &all, stored).await?;
-        log.amendment.dropped.extend(result.filter(|_| !log.is_obsolete));
+        behind_gap.extend(result.filter(|_| !log.is_obsolete));
         log.amendment.doubts.push((Doubt::BehindGap, key.clone()));
     }
-    log.rescue_earlier_steps([&steps, &cut_off]).await?;
+    // These values come first, so that they stay if an earlier log has one behind its gap too.
+    behind_gap.append(&mut log.amendment.dropped);
+    log.amendment.dropped = behind_gap;
+    log.amendment.separate_repeated_keys();
     Ok(log.amendment)
 }
 

@@ -69,7 +69,6 @@ impl Log<'_> {
                 }
             }
         }
-        self.amendment.separate_repeated_keys();
         Ok(())
     }
 
@@ -188,7 +187,7 @@ impl Log<'_> {
 impl Amendment {
     /// Leaves each key at most once under each doubt, since a file can have only one value for it. A key's second value
     /// is from behind a gap, and moves to that file, unless the log that stays has a later one there.
-    fn separate_repeated_keys(&mut self) {
+    pub(super) fn separate_repeated_keys(&mut self) {
         let mut saved = BTreeSet::new();
         for mut dropped in std::mem::take(&mut self.dropped) {
             if saved.contains(&(dropped.doubt, dropped.key.clone())) {

@@ -266,6 +266,15 @@ async fn a_lost_value_in_the_newest_log_does_not_displace_an_earlier_write() {
     assert_eq!((rig.is_void("missed"), rig.get(&key("missed"))), (true, Some(text("logged"))));
 }
 
+#[tokio::test]
+async fn an_edit_behind_the_newest_gap_is_saved_on_top_of_an_earlier_write() {
+    let mut rig = trimmed_at_a_later_disk().await;
+    put_in_second_segment(&rig, 2, 1, vec![expire("old")]).await;
+    let saved = recover_and_read(&mut rig).await;
+    let [only] = &saved[&Doubt::BehindGap][..] else { panic!("{saved:?}") };
+    assert_eq!((only.value.string(), only.expires_at.is_some()), (Some("logged".into()), true));
+}
+
 /// Disk 0 has logged a write of `k`. Disk 1 has trimmed it, and has the `later` step at this index of the next segment.
 /// Disk 2 has trimmed both.
 async fn from_three_moments(index: u64, later: v1::RedoStep) -> Rig {
