@@ -31,9 +31,11 @@ pub(super) enum Fate {
 }
 
 impl Metadata {
-    /// Returns which of the clients' definitions a hidden key stores, if any.
+    /// Returns which metadata a hidden key stores, if any. The log's own keys do not count.
     pub(super) fn defined_in(key: &Key) -> Option<Self> {
         let homes = [
+            (Self::Numbering, Names::UNSHARDED.numbering()),
+            (Self::Role, Names::UNSHARDED.role()),
             (Self::Users, names::users()),
             (Self::Functions, names::functions()),
             (Self::Indexes, names::indexes()),

@@ -111,7 +111,7 @@ impl Log<'_> {
 
     /// Stores the value that a key's steps in the `earlier` log give it, if the disks show that nothing was written
     /// since. If they leave that open, or if the steps `may_be_void`, the value is only saved. `cut_offs` has the
-    /// steps behind the gap of each log. Users, functions and search indexes are only named in the report.
+    /// steps behind the gap of each log. [`Metadata`] is only named in the report.
     async fn rescue(
         &mut self,
         earlier: &Log<'_>,

@@ -275,6 +275,19 @@ async fn an_edit_behind_the_newest_gap_is_saved_on_top_of_an_earlier_write() {
     assert_eq!((only.value.string(), only.expires_at.is_some()), (Some("logged".into()), true));
 }
 
+#[tokio::test]
+async fn changes_of_the_numbering_and_the_role_that_only_an_earlier_log_has_are_named() {
+    for (home, subject) in [(LOG.numbering(), "The numbering of"), (LOG.role(), "The role as")] {
+        let mut rig = Rig::new(3).await;
+        let change = v1::RedoStep { key: home.bytes(), database: home.database().get().into(), ..set("k") };
+        rig.put_head(ALL, 0).await;
+        rig.put_batch(ALL, 0, vec![change]).await;
+        trim(&rig, 2).await;
+        let report = rig.recover().await.to_string();
+        assert!(report.contains(subject), "{report}");
+    }
+}
+
 /// Disk 0 has logged a write of `k`. Disk 1 has trimmed it, and has the `later` step at this index of the next segment.
 /// Disk 2 has trimmed both.
 async fn from_three_moments(index: u64, later: v1::RedoStep) -> Rig {
