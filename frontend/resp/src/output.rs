@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use tercet_common::memory::Headroom;
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep};
 
 use crate::socket::Transport;
 
@@ -94,6 +94,9 @@ impl Output {
         }
         let patience = if is_overdrawn(headroom) { STALL_OVERDRAWN_MAX } else { STALL_AT_CEILING_MAX };
         let timer = self.memory_check.get_or_insert_with(|| Box::pin(sleep(patience)));
+        if timer.deadline() > Instant::now() + patience {
+            timer.set(sleep(patience));
+        }
         while timer.as_mut().poll(cx).is_ready() {
             if headroom.left() == 0 {
                 return Err(io::ErrorKind::OutOfMemory.into());
@@ -136,6 +139,9 @@ mod tests {
                 sleep(patience / 2).await;
                 client.read_exact(&mut [0; PROGRESS_BYTES_MIN]).await.unwrap();
             }
+            headroom.set_resident(0);
+            send().unwrap();
+            headroom.set_resident(resident);
             send().unwrap();
             sleep(2 * patience).await;
             assert_eq!(send().unwrap_err().kind(), io::ErrorKind::OutOfMemory);
