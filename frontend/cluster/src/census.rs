@@ -205,9 +205,7 @@ impl Cluster {
             is_changing = written < FEW_KEYS || now.abs_diff(keys) > FEW_KEYS.max(keys / 50);
             (keys, counted_at) = (now, Some(began));
             if written > 0 {
-                // Beside clients, most of the estimate's time was spent in the scheduler's pauses.
-                let pause_max = self.hub.scheduler().share().map_or(Duration::MAX, |_| BUSY_PAUSE_MAX);
-                tokio::time::sleep(pause_after_estimate(began.elapsed(), written).min(pause_max)).await;
+                tokio::time::sleep(pause_after_estimate(began.elapsed(), written)).await;
             }
         }
     }

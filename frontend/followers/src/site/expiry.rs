@@ -29,6 +29,9 @@ const DELETED_AT_ONCE: usize = 250;
 const OVERDUE_MAX_MS: i64 = 60_000;
 /// The fewest overdue keys in one listed page that count as a backlog. Fewer never do, however old they are.
 const BACKLOG_KEYS_MIN: usize = 128;
+/// The shard under which the scheduler is told the urgency. No real shard has this number, so no sweeper's report
+/// replaces that one.
+const REPORTER: u16 = u16::MAX;
 /// The name under which a backlog is reported as background work that keeps failing.
 const KEEPING_UP: &str = "keeping up with the source's expired keys";
 
@@ -134,7 +137,9 @@ impl Site {
         if is_behind || from == RowId::start_of(PartitionId::MIN) {
             let outcome = if is_behind { Err("many have waited for over a minute") } else { Ok(()) };
             self.coordinator.hub().background().note(KEEPING_UP, outcome);
-            self.coordinator.hub().scheduler().report(Job::Expiry, 0, Backlog::urgent(is_behind.into()));
+            let hub = self.coordinator.hub();
+            let is_urgent = is_behind || hub.size_limit().are_disks_short.load(Ordering::Relaxed);
+            hub.scheduler().report(Job::Expiry, REPORTER, Backlog::urgent(is_urgent.into()));
         }
         Ok((page.rows.into_iter().map(|row| layout.numbering.shown_key(row.key)).collect(), page.next))
     }
