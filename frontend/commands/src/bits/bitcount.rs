@@ -1,6 +1,9 @@
 //! The command BITCOUNT.
 
+use tercet_common::pages;
+
 use super::range::{BitRange, Unit};
+use super::{BYTES_PER_WORK, kernels};
 use crate::{
     Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
 };
@@ -39,11 +42,22 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
             return Ok(Reply::Integer(0));
         }
         let range = BitRange::clamp(start, end, unit, len);
-        let ones = range
-            .bytes(|part| view.read_string(0, part))
-            .map(|(_, byte, mask)| i64::from((byte & mask).count_ones()));
-        Ok(Reply::Integer(ones.sum()))
+        // The work is charged in advance, so that a long count moves to a thread with nothing to repeat.
+        pages::spend(range.bytes().len() / BYTES_PER_WORK);
+        Ok(Reply::length(
+            range.parts().map(|part| count(range, part.start, &view.read_string(0, part))).sum(),
+        ))
     }))
+}
+
+/// Counts the set bits of `range` in one of its parts, which begins at byte `offset` of the string.
+fn count(range: BitRange, offset: usize, part: &[u8]) -> usize {
+    let edge = |at: usize| (part[at] & range.mask(offset + at)).count_ones() as usize;
+    match part {
+        [] => 0,
+        [_] => edge(0),
+        [_, inner @ .., _] => edge(0) + kernels::count_ones(inner) + edge(part.len() - 1),
+    }
 }
 
 #[cfg(test)]

@@ -1,10 +1,12 @@
 //! The command BITOP.
 
 use bytes::Bytes;
+use tercet_common::pages;
 
+use super::{BYTES_PER_WORK, READ_BYTES};
 use crate::{
     Args, Call, Category, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply,
-    Syntax, Tips,
+    Syntax, Tips, View,
 };
 
 pub(super) static BITOP: Command = Command {
@@ -57,42 +59,67 @@ impl Operation {
         names.into_iter().find(|(name, _)| args.take_keyword(name)).ok_or(CommandError::SYNTAX)
     }
 
-    /// Combines the sources bit by bit. The result is as long as the longest source, and shorter sources
-    /// count as padded with zeros. `sources` must not be empty.
-    fn apply(self, sources: &[Bytes]) -> Vec<u8> {
-        let (first, others) = sources.split_at(1);
-        let len = sources.iter().map(Bytes::len).max().unwrap_or(0);
-        let any_other = || fold(vec![0; len], others, |a, b| a | b);
+    /// Combines one part of each source bit by bit into `result`, which must be all zeros. Shorter parts count
+    /// as padded with zeros.
+    fn apply(self, result: &mut [u8], first: &[u8], others: impl Iterator<Item = Bytes>) {
+        if matches!(self, Self::And | Self::Or | Self::Xor | Self::One) {
+            result[..first.len()].copy_from_slice(first);
+        }
         match self {
-            Self::And => fold(vec![0xff; len], sources, |a, b| a & b),
-            Self::Or => fold(vec![0; len], sources, |a, b| a | b),
-            Self::Xor => fold(vec![0; len], sources, |a, b| a ^ b),
-            Self::Not => fold(vec![0; len], first, |_, byte| !byte),
-            Self::Diff => fold(any_other(), first, |others, first| first & !others),
-            Self::Diff1 => fold(any_other(), first, |others, first| !first & others),
-            Self::AndOr => fold(any_other(), first, |others, first| first & others),
+            Self::And => others.for_each(|other| fold(result, &other, |a, b| a & b)),
+            Self::Or => unite(result, others),
+            Self::Xor => others.for_each(|other| fold(result, &other, |a, b| a ^ b)),
+            Self::Not => fold(result, first, |_, byte| !byte),
+            Self::Diff => {
+                unite(result, others);
+                fold(result, first, |others, first| first & !others);
+            }
+            Self::Diff1 => {
+                unite(result, others);
+                fold(result, first, |others, first| !first & others);
+            }
+            Self::AndOr => {
+                unite(result, others);
+                fold(result, first, |others, first| first & others);
+            }
             Self::One => {
-                let (mut once, mut seen) = (vec![0; len], vec![0; len]);
-                for source in sources {
-                    for ((once, seen), byte) in once.iter_mut().zip(&mut seen).zip(source) {
+                let mut seen = result.to_vec();
+                for other in others {
+                    for ((once, seen), byte) in result.iter_mut().zip(&mut seen).zip(&other) {
                         (*once, *seen) = (*once & !byte | byte & !*seen, *seen | byte);
                     }
                 }
-                once
             }
         }
     }
 }
 
-/// Combines `result` with each source in turn, byte by byte, using `join`. A source may be shorter than
-/// `result`, and then counts as padded with zeros.
-fn fold(mut result: Vec<u8>, sources: &[Bytes], join: impl Fn(u8, u8) -> u8) -> Vec<u8> {
-    for source in sources {
-        let (head, tail) = result.split_at_mut(source.len());
-        head.iter_mut().zip(source).for_each(|(byte, other)| *byte = join(*byte, *other));
-        tail.iter_mut().for_each(|byte| *byte = join(*byte, 0));
+fn unite(result: &mut [u8], sources: impl Iterator<Item = Bytes>) {
+    sources.for_each(|source| fold(result, &source, |a, b| a | b));
+}
+
+/// Combines `result` with `source` using `join`. A shorter source counts as padded with zeros. The compiler
+/// vectorizes both loops, and memory limits their speed.
+fn fold(result: &mut [u8], source: &[u8], join: impl Fn(u8, u8) -> u8) {
+    let (head, tail) = result.split_at_mut(source.len());
+    head.iter_mut().zip(source).for_each(|(byte, other)| *byte = join(*byte, *other));
+    tail.iter_mut().for_each(|byte| *byte = join(*byte, 0));
+}
+
+/// Combines the strings in all keys of the view but the first. The result is as long as the longest of them.
+/// It is computed part by part, so that no rope is copied as a whole.
+fn combine(view: &View<'_>, operation: Operation) -> Result<Vec<u8>, CommandError> {
+    let (sources, mut len) = (1..view.places().end, 0);
+    for at in sources.clone() {
+        len = len.max(view.string_len(at)?.unwrap_or(0));
     }
-    result
+    pages::spend(len.saturating_mul(sources.len()) / BYTES_PER_WORK);
+    let mut result = vec![0; len];
+    for (part, start) in result.chunks_mut(READ_BYTES).zip((0..).step_by(READ_BYTES)) {
+        let read = |at| view.read_string(at, start..start + READ_BYTES);
+        operation.apply(part, &read(sources.start), sources.clone().skip(1).map(read));
+    }
+    Ok(result)
 }
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {
@@ -108,9 +135,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
         )));
     }
     Ok(Call::new(std::iter::once(destination).chain(sources), move |view| {
-        let source = |at| Ok(view.string(at)?.unwrap_or_default());
-        let sources = view.places().skip(1).map(source).collect::<Result<Vec<_>, CommandError>>()?;
-        let result = operation.apply(&sources);
+        let result = combine(view, operation)?;
         let reply = Reply::length(result.len());
         if result.is_empty() {
             view.delete(0);

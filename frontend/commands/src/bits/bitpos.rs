@@ -1,7 +1,9 @@
 //! The command BITPOS.
 
-use super::BITS_PER_BYTE;
+use tercet_common::pages;
+
 use super::range::{BitRange, Unit};
+use super::{BITS_PER_BYTE, BYTES_PER_WORK, kernels};
 use crate::{
     Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View,
     parse_i64,
@@ -71,13 +73,24 @@ impl Range {
         if range.is_empty() {
             return None;
         }
-        let hit = range.bytes(|part| view.read_string(0, part)).find_map(|(at, byte, mask)| {
-            let wanted = if bit { byte } else { !byte } & mask;
-            (wanted != 0).then(|| at * BITS_PER_BYTE + wanted.leading_zeros() as usize)
+        let hit = range.parts().find_map(|part| {
+            pages::spend(part.len() / BYTES_PER_WORK);
+            find_in_part(bit, range, part.start, &view.read_string(0, part))
         });
         let behind = (!bit && self.end.is_none()).then_some(len * BITS_PER_BYTE);
         hit.or(behind)
     }
+}
+
+/// Finds the first `bit` of `range` in one of its parts, which begins at byte `offset` of the string.
+fn find_in_part(bit: bool, range: BitRange, offset: usize, part: &[u8]) -> Option<usize> {
+    let skipped = if bit { 0 } else { 0xff };
+    let find_in_byte = |at: usize| {
+        let wanted = (part.get(at)? ^ skipped) & range.mask(offset + at);
+        (wanted != 0).then(|| (offset + at) * BITS_PER_BYTE + wanted.leading_zeros() as usize)
+    };
+    // Behind the first byte, only the last can have bits outside the range.
+    find_in_byte(0).or_else(|| find_in_byte(1 + kernels::find_other(part.get(1..)?, skipped)?))
 }
 
 #[cfg(test)]

@@ -5,8 +5,11 @@ mod bitfield;
 mod bitop;
 mod bitpos;
 mod field;
+mod kernels;
 mod range;
 mod setbit;
+#[cfg(test)]
+mod tests;
 
 use super::{Args, Command, CommandError, Limits, parse_i64};
 
@@ -22,6 +25,11 @@ pub static COMMANDS: &[&Command] = &[
 ];
 
 const BITS_PER_BYTE: usize = 8;
+/// The most bytes of a string that are read at a time. Reading copies a part of a rope, which should stay in the
+/// processor's cache.
+const READ_BYTES: usize = 32 * 1024;
+/// The number of bytes whose processing counts as one record for [`tercet_common::pages::spend`].
+const BYTES_PER_WORK: usize = 32;
 
 const BIT_OFFSET: CommandError =
     CommandError::Text(std::borrow::Cow::Borrowed("ERR bit offset is not an integer or out of range"));

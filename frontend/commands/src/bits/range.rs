@@ -2,14 +2,11 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
-use tercet_common::pages;
-
-use super::BITS_PER_BYTE;
+use super::{BITS_PER_BYTE, READ_BYTES};
 use crate::{Args, CommandError};
 
-/// The number of bytes of a string that BITCOUNT and BITPOS read at a time, so that a search can stop early.
-const READ_BYTES: usize = 16 * 1024;
+/// The length of the first part of a range. It is short, because a search often ends early.
+const FIRST_READ_BYTES: usize = 2 * 1024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Unit {
@@ -63,21 +60,27 @@ impl BitRange {
         self.start >= self.end
     }
 
-    /// Iterates over the bytes that the range touches, each with its position and a mask of its bits inside
-    /// the range. `read` fetches parts of the string.
-    pub(super) fn bytes(self, read: impl Fn(Range<usize>) -> Bytes) -> impl Iterator<Item = (usize, u8, u8)> {
-        let touched =
-            if self.is_empty() { 0..0 } else { self.start / BITS_PER_BYTE..self.end.div_ceil(BITS_PER_BYTE) };
-        let read = move |start: usize| {
-            pages::spend(READ_BYTES / 32);
-            (start..).zip(Vec::from(read(start..touched.end.min(start + READ_BYTES))))
-        };
-        touched.step_by(READ_BYTES).flat_map(read).map(move |(at, byte)| {
-            let first = at * BITS_PER_BYTE;
-            let head = self.start.saturating_sub(first);
-            let tail = (first + BITS_PER_BYTE).saturating_sub(self.end);
-            (at, byte, (0xff >> head) & (0xff << tail))
+    /// Returns the positions of the bytes that the range touches.
+    pub(super) fn bytes(self) -> Range<usize> {
+        if self.is_empty() { 0..0 } else { self.start / BITS_PER_BYTE..self.end.div_ceil(BITS_PER_BYTE) }
+    }
+
+    /// Cuts [`Self::bytes`] into the parts that are read at a time. None is empty.
+    pub(super) fn parts(self) -> impl Iterator<Item = Range<usize>> {
+        let (mut rest, mut len) = (self.bytes(), FIRST_READ_BYTES);
+        std::iter::from_fn(move || {
+            let part = rest.start..rest.end.min(rest.start + len);
+            (rest.start, len) = (part.end, READ_BYTES.min(2 * len));
+            (!part.is_empty()).then_some(part)
         })
+    }
+
+    /// Returns a mask of the bits inside the range for the byte at `at`, which the range must touch.
+    pub(super) fn mask(self, at: usize) -> u8 {
+        let first = at * BITS_PER_BYTE;
+        let head = self.start.saturating_sub(first);
+        let tail = (first + BITS_PER_BYTE).saturating_sub(self.end);
+        (0xff >> head) & (0xff << tail)
     }
 }
 
@@ -106,10 +109,8 @@ mod tests {
     #[test]
     fn partial_bytes_at_the_edges_are_masked() {
         let masks = |start, end| {
-            BitRange { start, end }
-                .bytes(|part| vec![0xaa; part.len()].into())
-                .map(|b| (b.0, b.2))
-                .collect::<Vec<_>>()
+            let range = BitRange { start, end };
+            range.parts().flatten().map(|at| (at, range.mask(at))).collect::<Vec<_>>()
         };
         assert_eq!(masks(0, 24), [(0, 0xff), (1, 0xff), (2, 0xff)]);
         assert_eq!(masks(3, 6), [(0, 0b0001_1100)]);
