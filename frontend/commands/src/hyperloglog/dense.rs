@@ -43,6 +43,7 @@ pub(super) fn raise(packed: &mut [u8], register: usize, rank: u8) -> bool {
     is_higher
 }
 
+#[cfg(test)]
 pub(super) fn ranks(packed: &[u8]) -> impl Iterator<Item = u8> {
     (0..REGISTERS).map(|register| get(packed, register))
 }

@@ -43,12 +43,26 @@ fn murmur64a(bytes: &[u8]) -> u64 {
     hash ^ hash >> SHIFT
 }
 
+/// Counts the registers of each rank. Neighbours often have the same rank, so they are counted in different
+/// tables, where one increment need not wait for the other.
+fn histogram(registers: &[u8]) -> [u32; RANKS] {
+    const TABLES: usize = 8;
+    let mut tables = [[0_u32; RANKS]; TABLES];
+    let (groups, rest) = registers.as_chunks::<TABLES>();
+    for group in groups {
+        for (table, rank) in tables.iter_mut().zip(group) {
+            table[usize::from(*rank) % RANKS] += 1;
+        }
+    }
+    for rank in rest {
+        tables[0][usize::from(*rank) % RANKS] += 1;
+    }
+    std::array::from_fn(|rank| tables.iter().map(|table| table[rank]).sum())
+}
+
 /// Estimates the number of distinct elements from the ranks of all registers.
 pub(super) fn estimate(registers: &[u8]) -> u64 {
-    let mut counts = [0_u32; RANKS];
-    for rank in registers {
-        counts[usize::from(*rank) % RANKS] += 1;
-    }
+    let counts = histogram(registers);
     let all = REGISTERS as f64;
     let share = |count: u32| f64::from(count) / all;
     let mut sum = all * tau(1.0 - share(counts[RANK_MAX]));
@@ -109,6 +123,17 @@ mod tests {
                 let error = estimate(&registers) as f64 / f64::from(n) - 1.0;
                 assert!(error.abs() < 0.02, "{n}: {error}");
             }
+        }
+    }
+
+    #[test]
+    fn the_histogram_counts_every_register() {
+        let mut random = crate::Random::new(7);
+        for len in (0..20).chain([REGISTERS]) {
+            let registers: Vec<_> = (0..len).map(|_| random.below(RANKS) as u8).collect();
+            let mut counts = [0; RANKS];
+            registers.iter().for_each(|rank| counts[usize::from(*rank)] += 1);
+            assert_eq!(histogram(&registers), counts);
         }
     }
 

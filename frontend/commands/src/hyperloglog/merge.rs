@@ -54,10 +54,7 @@ fn merge(view: &View<'_>) -> Result<Sketch, CommandError> {
     if is_dense {
         merged.pack_densely();
     }
-    merged.outdate();
-    for (register, rank) in ranks.into_iter().enumerate().filter(|(_, rank)| *rank > 0) {
-        merged.raise(register, rank);
-    }
+    merged.raise_all(&ranks);
     Ok(merged)
 }
 

@@ -9,6 +9,7 @@ mod count;
 mod debug;
 mod dense;
 mod estimate;
+mod kernels;
 mod merge;
 mod selftest;
 mod sketch;

@@ -8,10 +8,11 @@
 //! ```
 
 use bytes::Bytes;
+use tercet_common::pages;
 
 use super::estimate::{REGISTERS, estimate};
-use super::sparse::Raised;
-use super::{dense, sparse};
+use super::sparse::{Cursor, Raised};
+use super::{dense, kernels, sparse};
 use crate::{CommandError, View};
 
 const MAGIC: &[u8] = b"HYLL";
@@ -22,6 +23,8 @@ const OUT_OF_DATE: u64 = 1 << 63;
 /// The maximum size in bytes of a sketch in the sparse encoding. One that would grow larger is converted to
 /// the dense encoding. This is Redis's default for `hll-sparse-max-bytes`.
 const SPARSE_BYTES_MAX: usize = 3_000;
+/// The work of a pass over all registers, in records for [`pages::spend`].
+const PASS_WORK: usize = 200;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Encoding {
@@ -133,13 +136,10 @@ impl Sketch {
     /// Raises each register in `ranks` to at least the value that it has in this sketch.
     pub(super) fn merge_into(&self, ranks: &mut [u8]) -> Result<(), CommandError> {
         self.check()?;
-        let raise = |(to, rank): (&mut u8, u8)| *to = rank.max(*to);
+        pages::spend(PASS_WORK);
         match self.encoding {
-            Encoding::Dense => ranks.iter_mut().zip(dense::ranks(&self.registers)).for_each(raise),
-            Encoding::Sparse => {
-                let own = self.runs().flat_map(|run| std::iter::repeat_n(run.rank, run.len));
-                ranks.iter_mut().zip(own).for_each(raise);
-            }
+            Encoding::Dense => kernels::merge(&self.registers, ranks),
+            Encoding::Sparse => sparse::merge(&self.registers, ranks),
         }
         Ok(())
     }
@@ -165,6 +165,25 @@ impl Sketch {
         is_changed
     }
 
+    /// Gives all registers these ranks, none of which may be lower than the sketch's own. The bytes are those
+    /// that [`Self::raise`] would leave, called for each register in order. The caller must first validate the
+    /// sketch with [`Self::check`].
+    pub(super) fn raise_all(&mut self, ranks: &[u8]) {
+        self.outdate();
+        if self.encoding == Encoding::Sparse {
+            let (mut cursor, max) = (Cursor::default(), SPARSE_BYTES_MAX - HEADER_BYTES);
+            let fits = |(register, rank): (usize, &u8)| {
+                pages::spend(1);
+                sparse::raise_from(&mut cursor, &mut self.registers, register, *rank, max)
+                    != Raised::DoesNotFit
+            };
+            if ranks.iter().enumerate().filter(|(_, rank)| **rank > 0).all(fits) {
+                return;
+            }
+        }
+        self.set_dense(ranks);
+    }
+
     /// Marks the cached count as out of date.
     pub(super) fn outdate(&mut self) {
         self.count |= OUT_OF_DATE;
@@ -176,11 +195,49 @@ impl Sketch {
         if self.encoding == Encoding::Dense {
             return;
         }
-        let mut packed = vec![0; dense::BYTES];
-        let ranks = self.runs().flat_map(|run| std::iter::repeat_n(run.rank, run.len));
-        for (register, rank) in ranks.enumerate().take(REGISTERS) {
-            dense::raise(&mut packed, register, rank);
+        let mut ranks = vec![0; REGISTERS];
+        sparse::merge(&self.registers, &mut ranks);
+        self.set_dense(&ranks);
+    }
+
+    fn set_dense(&mut self, ranks: &[u8]) {
+        self.encoding = Encoding::Dense;
+        self.registers.resize(dense::BYTES, 0);
+        kernels::pack(ranks, &mut self.registers);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Random;
+
+    #[test]
+    fn raising_all_registers_leaves_the_same_bytes_as_raising_each() {
+        let mut random = Random::new(7);
+        for round in 0..300 {
+            // Few ranks in a narrow span make runs that are split and joined. The first rounds outgrow the sparse
+            // encoding by their length, and some others by a rank.
+            let (span, count) =
+                if round < 2 { (REGISTERS, 1_200) } else { (1 + random.below(80), random.below(120)) };
+            let (start, rank_max) = ([0, REGISTERS - span][random.below(2)], [1, 2, 2, 3, 33][round % 5]);
+            let mut draw = || (start + random.below(span), 1 + random.below(rank_max) as u8);
+            let (mut sketch, mut ranks, mut read) = (Sketch::new(), vec![0; REGISTERS], vec![0; REGISTERS]);
+            for (register, rank) in (0..count).map(|_| draw()) {
+                sketch.raise(register, rank);
+                ranks[register] = rank.max(ranks[register]);
+            }
+            sketch.merge_into(&mut read).unwrap();
+            assert_eq!(read, ranks);
+            for (register, rank) in (0..count).map(|_| draw()) {
+                ranks[register] = rank.max(ranks[register]);
+            }
+            let mut model = sketch.clone();
+            for register in (start..start + span).filter(|register| ranks[*register] > 0) {
+                model.raise(register, ranks[register]);
+            }
+            sketch.raise_all(&ranks);
+            assert_eq!(sketch, model, "round {round}");
         }
-        (self.encoding, self.registers) = (Encoding::Dense, packed);
     }
 }

@@ -53,6 +53,17 @@ pub(super) fn is_valid(packed: &[u8]) -> bool {
     width == packed.len() && len == REGISTERS
 }
 
+/// Raises each of `ranks` to at least the value of its register in these valid runs.
+pub(super) fn merge(packed: &[u8], ranks: &mut [u8]) {
+    let mut register = 0;
+    for run in runs(packed) {
+        if run.rank > 0 {
+            ranks[register..][..run.len].iter_mut().for_each(|rank| *rank = run.rank.max(*rank));
+        }
+        register += run.len;
+    }
+}
+
 fn push(out: &mut Vec<u8>, rank: u8, len: usize) {
     match (rank, len) {
         (_, 0) => {}
@@ -77,18 +88,41 @@ pub(super) enum Raised {
     DoesNotFit,
 }
 
+/// The run at which the search for a register begins. The default is the first run.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Cursor {
+    /// The position of the run's first byte.
+    at: usize,
+    /// The number of registers in all earlier runs.
+    before: usize,
+    /// The position of the preceding run, or 0 if there is none.
+    previous: usize,
+}
+
 /// Gives a register at least this rank, in valid runs that may take up to `max` bytes. Runs are
 /// split and joined as Redis does it, so that the same additions leave the same bytes.
 pub(super) fn raise(packed: &mut Vec<u8>, register: usize, rank: u8, max: usize) -> Raised {
+    raise_from(&mut Cursor::default(), packed, register, rank, max)
+}
+
+/// Does the same as [`raise`], but searches from `cursor` on, and leaves it ready for any higher register.
+pub(super) fn raise_from(
+    cursor: &mut Cursor,
+    packed: &mut Vec<u8>,
+    register: usize,
+    rank: u8,
+    max: usize,
+) -> Raised {
     if rank > RANK_MAX {
         return Raised::DoesNotFit;
     }
-    let (mut at, mut before, mut previous) = (0, 0, 0);
+    let Cursor { mut at, mut before, mut previous } = *cursor;
     let run = loop {
         let Some(run) = first(&packed[at..]) else { return Raised::Unchanged };
         if register < before + run.len {
             break run;
         }
+        *cursor = Cursor { at, before, previous };
         (previous, at, before) = (at, at + run.width, before + run.len);
     };
     if run.rank >= rank {
@@ -103,6 +137,10 @@ pub(super) fn raise(packed: &mut Vec<u8>, register: usize, rank: u8, max: usize)
     }
     packed.splice(at..at + run.width, split);
     join(packed, previous);
+    // The cursor usually stays one run behind, whose start no join moves.
+    if cursor.at > previous {
+        *cursor = Cursor::default();
+    }
     Raised::Changed
 }
 
