@@ -27,13 +27,18 @@ pub(super) static PFMERGE: Command = Command {
     run: Some(pfmerge),
 };
 
+/// The length of the pieces in which a dense result is compared with the destination.
+const PIECE_BYTES: usize = 64;
+/// The most pieces that are written in place. If more differ, the value is replaced.
+const PIECES_MAX: usize = 32;
+
 fn pfmerge(args: Args) -> Result<Call, CommandError> {
     let mut keys: Vec<_> = super::keys(args)?.into_iter().map(KeyUse::read).collect();
     keys[0].access = Access::Update;
     Ok(Call::new(keys, |view| {
         view.notify_miss(0);
         let merged = merge(view)?;
-        view.set_value(0, Value::String(merged.to_bytes()));
+        store(view, &merged);
         view.notify(0, Event::string("pfadd"));
         Ok(Reply::OK)
     }))
@@ -58,9 +63,46 @@ fn merge(view: &View<'_>) -> Result<Sketch, CommandError> {
     Ok(merged)
 }
 
+/// Stores the sketch in the first key. A dense one that changes little is edited in place, as by PFADD, so that
+/// the transaction log gets only the changes.
+fn store(view: &mut View<'_>, sketch: &Sketch) {
+    let (old, new) = (view.read_string(0, 0..usize::MAX), sketch.to_bytes());
+    if sketch.encoding() == Encoding::Dense && old.len() == new.len() {
+        let pieces = old.chunks(PIECE_BYTES).zip(new.chunks(PIECE_BYTES)).enumerate();
+        // The first piece is always written, because a merge that changes nothing still counts as a write.
+        let written: Vec<_> = pieces.filter(|(nth, (old, new))| *nth == 0 || old != new).collect();
+        if written.len() <= PIECES_MAX {
+            for (nth, (_, piece)) in written {
+                view.write_string(0, nth * PIECE_BYTES, piece);
+            }
+            return;
+        }
+    }
+    view.set_value(0, Value::String(new));
+}
+
 #[cfg(test)]
 mod tests {
-    use crate::testing::Store;
+    use tercet_common::Key;
+
+    use crate::testing::{Store, words};
+
+    #[test]
+    fn a_small_change_is_an_edit_with_the_same_result() {
+        let mut store = Store::default();
+        let destination = Key::new(Store::DATABASE, "d").unwrap();
+        store.script("pfadd a x => :1\npfdebug todense a => :1\npfmerge d a => +OK\nexpire d 9 => :1");
+        let mut last_mark = 0;
+        for added in [5, 0, 20, 500, 0] {
+            let elements: String = (0..added).map(|n| format!(" {n}")).collect();
+            store.run(&words(&format!("pfadd a{elements}")));
+            store.script("pfmerge d a d => +OK\nttl d => :9");
+            assert_eq!(store.run(&words("get d")), store.run(&words("get a")));
+            let mark = store.entries.get_mut(&destination).unwrap().value.edit_mark();
+            assert_eq!(mark > last_mark, added < 500, "{added}");
+            last_mark = mark;
+        }
+    }
 
     #[test]
     fn pfmerge_unites_sketches() {
