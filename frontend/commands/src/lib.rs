@@ -40,6 +40,7 @@ mod reply;
 mod scan;
 mod server;
 pub mod set;
+mod sieve;
 pub mod sort;
 pub mod sorted_set;
 mod spec;

@@ -3,9 +3,12 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use hashbrown::HashSet;
 use tercet_common::Value;
 use tercet_common::value::Set;
 
+use super::order;
+use crate::sieve::{self, Source};
 use crate::{
     Args, Call, Category, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply,
     Syntax, Tips, View,
@@ -27,7 +30,7 @@ pub(super) static SINTER: Command = Command {
                  sets.",
     notes: "",
     subcommands: &[],
-    run: Some(|args| reply(args, intersection)),
+    run: Some(|args| reply(args, Operation::Intersection)),
 };
 
 pub(super) static SINTERCARD: Command = Command {
@@ -51,7 +54,7 @@ pub(super) static SINTERSTORE: Command = Command {
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE), KeySpec::range(2, -1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Stores the intersect of multiple sets in a key.",
-    run: Some(|args| store(args, intersection, "sinterstore")),
+    run: Some(|args| store(args, Operation::Intersection, "sinterstore")),
     ..SINTER
 };
 
@@ -62,7 +65,7 @@ pub(super) static SUNION: Command = Command {
     tips: Tips::None,
     summary: "Returns the union of multiple sets.",
     complexity: "O(N) where N is the total number of elements in all given sets.",
-    run: Some(|args| reply(args, union)),
+    run: Some(|args| reply(args, Operation::Union)),
     ..SINTER
 };
 
@@ -73,7 +76,7 @@ pub(super) static SUNIONSTORE: Command = Command {
     tips: Tips::None,
     summary: "Stores the union of multiple sets in a key.",
     complexity: SUNION.complexity,
-    run: Some(|args| store(args, union, "sunionstore")),
+    run: Some(|args| store(args, Operation::Union, "sunionstore")),
     ..SINTERSTORE
 };
 
@@ -83,7 +86,7 @@ pub(super) static SDIFF: Command = Command {
     keys: Keys(&[KeySpec::range(1, -1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Returns the difference of multiple sets.",
-    run: Some(|args| reply(args, difference)),
+    run: Some(|args| reply(args, Operation::Difference)),
     ..SUNION
 };
 
@@ -93,26 +96,38 @@ pub(super) static SDIFFSTORE: Command = Command {
     keys: Keys(&[KeySpec::at(1, KeyFlags::REPLACE), KeySpec::range(2, -1, KeyFlags::READ)]),
     tips: Tips::None,
     summary: "Stores the difference of multiple sets in a key.",
-    run: Some(|args| store(args, difference, "sdiffstore")),
+    run: Some(|args| store(args, Operation::Difference, "sdiffstore")),
     ..SUNIONSTORE
 };
 
-/// A set operation, which combines several sets into one.
-type Combine = fn(&[&Set]) -> Set;
+/// The most members of all its sources for which a union tries to reply without building a set.
+const SMALL_UNION_MAX: usize = 4096;
 
-fn reply(mut args: Args, combine: Combine) -> Result<Call, CommandError> {
+#[derive(Clone, Copy)]
+enum Operation {
+    Intersection,
+    Union,
+    Difference,
+}
+
+fn reply(mut args: Args, operation: Operation) -> Result<Call, CommandError> {
     let keys = args.rest_as_keys()?.into_iter().map(KeyUse::read);
     Ok(Call::new(keys, move |view| {
-        let combined = combined(view, view.places(), combine)?;
-        Ok(Reply::Set(combined.iter().map(Reply::Bulk).collect()))
+        let members = combined(sources(view, view.places())?, operation);
+        let members = match operation {
+            Operation::Intersection | Operation::Difference => order::of_subset(members),
+            Operation::Union if members.len() <= SMALL_UNION_MAX => order::of_distinct(distinct(members)),
+            Operation::Union => Set::from_iter(members).iter().collect(),
+        };
+        Ok(Reply::Set(members.into_iter().map(Reply::Bulk).collect()))
     }))
 }
 
-fn store(mut args: Args, combine: Combine, event: &'static str) -> Result<Call, CommandError> {
+fn store(mut args: Args, operation: Operation, event: &'static str) -> Result<Call, CommandError> {
     let destination = KeyUse::overwrite(args.next_key()?);
-    let sources = args.rest_as_keys()?.into_iter().map(KeyUse::read);
-    Ok(Call::new([destination].into_iter().chain(sources), move |view| {
-        let combined = combined(view, 1..view.places().end, combine)?;
+    let read = args.rest_as_keys()?.into_iter().map(KeyUse::read);
+    Ok(Call::new([destination].into_iter().chain(read), move |view| {
+        let combined = Set::from_iter(combined(sources(view, 1..view.places().end)?, operation));
         let len = combined.len();
         if len == 0 {
             view.delete(0);
@@ -124,46 +139,36 @@ fn store(mut args: Args, combine: Combine, event: &'static str) -> Result<Call, 
     }))
 }
 
-/// Applies `combine` to the sets at the view's keys `places`. A missing key counts as an empty set.
-fn combined(view: &View<'_>, places: Range<usize>, combine: Combine) -> Result<Set, CommandError> {
-    let empty = Set::default();
-    let sets: Vec<&Set> =
-        places.map(|at| Ok(view.set_of(at)?.unwrap_or(&empty))).collect::<Result<_, CommandError>>()?;
-    Ok(combine(&sets))
+/// Returns the sets at the view's keys `places`.
+fn sources<'a>(view: &'a View<'_>, places: Range<usize>) -> Result<Vec<Source<'a>>, CommandError> {
+    places.map(|at| Ok(view.set_of(at)?.map_or(Source::Missing, Source::Plain))).collect()
 }
 
-/// Returns the members that all sets have, in the order of the smallest.
-fn common(sets: &[&Set]) -> impl Iterator<Item = Bytes> {
-    let mut sets = sets.to_vec();
-    sets.sort_by_key(|set| set.len());
-    let smallest = sets.first().copied();
-    let is_in_all = move |member: &Bytes| sets.iter().skip(1).all(|set| set.contains(member));
-    smallest.into_iter().flat_map(Set::iter).filter(is_in_all)
-}
-
-fn intersection(sets: &[&Set]) -> Set {
-    common(sets).collect()
-}
-
-fn union(sets: &[&Set]) -> Set {
-    sets.iter().flat_map(|set| set.iter()).collect()
-}
-
-/// Returns the members that only the first set has.
-fn difference(sets: &[&Set]) -> Set {
-    let Some((first, others)) = sets.split_first() else { return Set::default() };
-    let other_members: usize = others.iter().map(|set| set.len()).sum();
-    // Takes the cheaper way: visiting all members of the other sets, or looking each member of the first up
-    // in every other set.
-    if other_members < first.len().saturating_mul(others.len()) {
-        let mut rest = (*first).clone();
-        for member in others.iter().flat_map(|set| set.iter()) {
-            rest.remove(&member);
+/// Returns the members of the result in the order in which they are added to it. Those of a union may repeat.
+fn combined(mut sources: Vec<Source<'_>>, operation: Operation) -> Vec<Bytes> {
+    match operation {
+        Operation::Intersection => {
+            sources.sort_by_key(Source::len);
+            sieve::intersection(&sources, usize::MAX, |(), _, _| ()).map(|(name, ())| name).collect()
         }
-        return rest.iter().collect();
+        Operation::Union => sources.iter().flat_map(Source::iter).map(|(name, _)| name).collect(),
+        Operation::Difference => {
+            let mut members: Vec<_> = sieve::difference(&sources).map(|(name, _)| name).collect();
+            // The rest of a large first set has the order that this set would have without the other members.
+            if sieve::is_first_above_average(&sources) {
+                order::sort_if_integers(&mut members);
+            }
+            members
+        }
     }
-    let is_only_here = |member: &Bytes| !others.iter().any(|set| set.contains(member));
-    first.iter().filter(is_only_here).collect()
+}
+
+/// Keeps the first occurrence of each member.
+fn distinct(members: Vec<Bytes>) -> Vec<Bytes> {
+    let mut seen = HashSet::with_capacity(members.len());
+    let is_first: Vec<_> = members.iter().map(|member| seen.insert(&member[..])).collect();
+    drop(seen);
+    members.into_iter().zip(is_first).filter_map(|(member, is_first)| is_first.then_some(member)).collect()
 }
 
 fn sintercard(mut args: Args) -> Result<Call, CommandError> {
@@ -181,10 +186,9 @@ fn sintercard(mut args: Args) -> Result<Call, CommandError> {
         limit = args.next_limit()?;
     }
     Ok(Call::new(keys, move |view| {
-        let empty = Set::default();
-        let sets = view.places().map(|at| Ok(view.set_of(at)?.unwrap_or(&empty)));
-        let sets = sets.collect::<Result<Vec<_>, CommandError>>()?;
-        Ok(Reply::length(common(&sets).take(limit).count()))
+        let mut sources = sources(view, view.places())?;
+        sources.sort_by_key(Source::len);
+        Ok(Reply::length(sieve::count_intersection(&sources, limit)))
     }))
 }
 

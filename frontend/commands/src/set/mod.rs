@@ -2,6 +2,7 @@
 
 mod combine;
 mod edit;
+mod order;
 mod random;
 mod read;
 mod scan;

@@ -2,13 +2,14 @@
 
 use bytes::Bytes;
 use hashbrown::HashMap;
-use tercet_common::Value;
-use tercet_common::value::{Score, Set, SortedSet};
+use tercet_common::pages;
+use tercet_common::value::{Score, SortedSet};
 
 use super::{pair, store};
+use crate::sieve::{self, Source};
 use crate::{
     Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax, Tips,
-    View, double,
+    double,
 };
 
 pub(super) static ZUNION: Command = Command {
@@ -139,7 +140,6 @@ enum Aggregate {
     Count,
 }
 
-#[derive(Clone)]
 struct Options {
     /// The factors by which the sources' scores are multiplied, one for each source key.
     weights: Vec<f64>,
@@ -218,72 +218,44 @@ fn parse(
     let options = Options::parse(args, count, operation, answer);
     Ok(Call::new(keys, move |view| {
         let sources = (first..first + count).map(|at| Source::of(view, at)).collect::<Result<Vec<_>, _>>()?;
-        let options = options.clone()?;
+        let options = options.as_ref().map_err(CommandError::clone)?;
         // Sums of fractions depend on the order of the sources, so they are taken in the same order as in
         // Redis.
-        let mut weighted: Vec<_> = sources.iter().zip(options.weights.iter().copied()).collect();
+        let mut weighted: Vec<_> = sources.iter().copied().zip(options.weights.iter().copied()).collect();
         weighted.sort_by_key(|(source, _)| source.len());
+        let (by_len, weights): (Vec<_>, Vec<_>) = weighted.into_iter().unzip();
+        if answer == Answer::Count {
+            return Ok(Reply::length(sieve::count_intersection(&by_len, options.limit)));
+        }
+        if (operation, answer) == (Operation::Difference, Answer::Store)
+            && let Some(rest) = difference_by_removal(&sources)
+        {
+            return Ok(store(view, 0, rest, command));
+        }
         let members = match operation {
-            Operation::Union => union(&weighted, options.aggregate),
-            Operation::Difference => difference(&sources),
-            Operation::Intersection => {
-                let members = common(&weighted, options.aggregate);
-                if answer == Answer::Count {
-                    return Ok(Reply::length(members.take(options.limit).count()));
-                }
-                members.collect()
+            Operation::Union => union(&by_len, &weights, options.aggregate),
+            Operation::Intersection => intersection(&by_len, &weights, options.aggregate),
+            Operation::Difference => {
+                sieve::difference(&sources).map(|(name, value)| (name, score(value))).collect()
             }
         };
         Ok(match answer {
-            Answer::Store => store(view, 0, members, command),
-            _ if options.with_scores => {
-                Reply::Pairs(members.iter().map(|(name, score)| pair(name, score)).collect())
-            }
-            _ => Reply::array(members.iter().map(|(name, _)| Reply::Bulk(name))),
+            Answer::Store => store(view, 0, members.into_iter().collect(), command),
+            _ => reply(members, options.with_scores),
         })
     }))
 }
 
-/// An input of a union, intersection or difference: a key's value, seen as members with scores. The members
-/// of a plain set have the score 1.
-enum Source {
-    Missing,
-    Plain(Set),
-    Sorted(SortedSet),
-}
-
-impl Source {
-    fn of(view: &View<'_>, at: usize) -> Result<Self, CommandError> {
-        match view.entry(at).map(|entry| &entry.value) {
-            None => Ok(Self::Missing),
-            Some(Value::Set(set)) => Ok(Self::Plain(set.clone())),
-            Some(Value::SortedSet(set)) => Ok(Self::Sorted(set.clone())),
-            Some(_) => Err(CommandError::WRONG_TYPE),
-        }
-    }
-
-    fn len(&self) -> usize {
-        match self {
-            Self::Missing => 0,
-            Self::Plain(set) => set.len(),
-            Self::Sorted(set) => set.len(),
-        }
-    }
-
-    fn score(&self, name: &[u8]) -> Option<f64> {
-        match self {
-            Self::Missing => None,
-            Self::Plain(set) => set.contains(name).then_some(1.0),
-            Self::Sorted(set) => set.score(name).map(Score::get),
-        }
-    }
-
-    fn iter(&self) -> Box<dyn Iterator<Item = (Bytes, f64)> + '_> {
-        match self {
-            Self::Missing => Box::new(std::iter::empty()),
-            Self::Plain(set) => Box::new(set.iter().map(|name| (name, 1.0))),
-            Self::Sorted(set) => Box::new(set.iter().map(|(name, score)| (name, score.get()))),
-        }
+/// Lists distinct members in the order of a sorted set.
+fn reply(mut members: Vec<(Bytes, Score)>, with_scores: bool) -> Reply {
+    /// The work of sorting, for each member, in records for [`pages::spend`].
+    const SORT_WORK: usize = 3;
+    pages::spend(members.len() * SORT_WORK);
+    members.sort_unstable_by(|a, b| (a.1, &a.0).cmp(&(b.1, &b.0)));
+    if with_scores {
+        Reply::Pairs(members.into_iter().map(|(name, score)| pair(name, score)).collect())
+    } else {
+        Reply::array(members.into_iter().map(|(name, _)| Reply::Bulk(name)))
     }
 }
 
@@ -321,9 +293,12 @@ impl Aggregate {
     }
 }
 
-fn union(sources: &[(&Source, f64)], aggregate: Aggregate) -> SortedSet {
-    let mut scores: HashMap<Bytes, Score> = HashMap::new();
-    for (source, weight) in sources {
+fn union(sources: &[Source<'_>], weights: &[f64], aggregate: Aggregate) -> Vec<(Bytes, Score)> {
+    /// The most members for which room is reserved in advance, since the run may be interrupted.
+    const RESERVED_MAX: usize = 16 * 1024;
+    let reserved = sources.iter().map(Source::len).sum::<usize>().min(RESERVED_MAX);
+    let mut scores: HashMap<Bytes, Score> = HashMap::with_capacity(reserved);
+    for (source, weight) in sources.iter().zip(weights) {
         for (name, value) in source.iter() {
             let value = score(aggregate.weigh(*weight, value));
             scores.entry(name).and_modify(|sum| *sum = aggregate.join(*sum, value.get())).or_insert(value);
@@ -332,43 +307,27 @@ fn union(sources: &[(&Source, f64)], aggregate: Aggregate) -> SortedSet {
     scores.into_iter().collect()
 }
 
-/// Iterates over the members that all sources have, with their aggregated scores. The caller should put the
-/// smallest source first.
-fn common<'a>(
-    sources: &'a [(&'a Source, f64)],
-    aggregate: Aggregate,
-) -> impl Iterator<Item = (Bytes, Score)> + 'a {
-    let (first, others) =
-        sources.split_first().map_or((None, sources), |(first, others)| (Some(first), others));
-    let members = first.into_iter().flat_map(move |(source, weight)| {
-        source.iter().map(move |(name, n)| (name, aggregate.weigh(*weight, n)))
-    });
-    members.filter_map(move |(name, value)| {
-        let join = |sum, (source, weight): &(&Source, f64)| {
-            Some(aggregate.join(sum, aggregate.weigh(*weight, source.score(&name)?)))
-        };
-        others.iter().try_fold(score(value), join).map(|sum| (name, sum))
-    })
+/// Returns the members that all sources have, with their aggregated scores. The caller should put the smallest
+/// source first.
+fn intersection(sources: &[Source<'_>], weights: &[f64], aggregate: Aggregate) -> Vec<(Bytes, Score)> {
+    let add = |sum, nth: usize, value| {
+        let value = aggregate.weigh(weights[nth], value);
+        if nth == 0 { score(value) } else { aggregate.join(sum, value) }
+    };
+    sieve::intersection(sources, usize::MAX, add).collect()
 }
 
-/// Returns the members of the first source that no other has.
-fn difference(sources: &[Source]) -> SortedSet {
-    let Some((first, others)) = sources.split_first() else { return SortedSet::default() };
-    // Either every member is looked for in all others, or their members are taken away one by one.
-    let looked_for = first.len().saturating_mul(others.len());
-    if looked_for <= others.iter().map(Source::len).sum() {
-        let is_left = |name: &[u8]| others.iter().all(|other| other.score(name).is_none());
-        let left = first.iter().filter(|(name, _)| is_left(name));
-        return left.map(|(name, value)| (name, score(value))).collect();
-    }
-    let mut left = match first {
-        Source::Sorted(set) => set.clone(),
-        first => first.iter().map(|(name, value)| (name, score(value))).collect(),
-    };
-    for (name, _) in others.iter().flat_map(Source::iter) {
-        left.remove(&name);
-    }
-    left
+/// Removes the members of the other sources from a clone of the first, if that is a sorted set and large enough
+/// for this to be cheaper than building one.
+fn difference_by_removal(sources: &[Source<'_>]) -> Option<SortedSet> {
+    let [Source::Sorted(first), others @ ..] = sources else { return None };
+    sieve::is_first_above_average(sources).then(|| {
+        let mut left = SortedSet::clone(first);
+        for (name, _) in others.iter().flat_map(Source::iter) {
+            left.remove(&name);
+        }
+        left
+    })
 }
 
 #[cfg(test)]
