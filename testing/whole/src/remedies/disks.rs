@@ -17,6 +17,9 @@ const SETTLING_TIME: Duration = Duration::from_secs(2);
 /// need room when they are copied.
 const BALLAST_KEYS: usize = 48;
 const BALLAST_BYTES: usize = 300_000;
+/// Small keys that together take several times a disk's reserve.
+const SMALL_KEYS: usize = 600;
+const SMALL_BYTES: usize = 200;
 /// Room for the repair of one round of writes and for the differences between the workers' shares, but not for a third of
 /// a lost worker's ballast.
 const SOME_ROOM_BYTES: u64 = 3_000_000;
@@ -25,8 +28,18 @@ const TOMBSTONES: usize = 64;
 
 /// Writes the ballast, and limits the disks of these workers so that `free_bytes` are left.
 async fn fill(drill: &Drill, workers: &[usize], free_bytes: u64) -> Outcome {
-    for n in 0..BALLAST_KEYS {
-        drill.command(&format!("SET ballast:{n} {}", "b".repeat(BALLAST_BYTES))).await?;
+    fill_with(drill, (BALLAST_KEYS, BALLAST_BYTES), workers, free_bytes).await
+}
+
+/// Like [`fill`], with a ballast of `keys` values of `len` bytes.
+async fn fill_with(
+    drill: &Drill,
+    (keys, len): (usize, usize),
+    workers: &[usize],
+    free_bytes: u64,
+) -> Outcome {
+    for n in 0..keys {
+        drill.command(&format!("SET ballast:{n} {}", "b".repeat(len))).await?;
     }
     sleep(SETTLING_TIME).await;
     let rows =
@@ -55,6 +68,24 @@ pub(super) async fn enlarge_full(drill: &mut Drill) -> Outcome {
     drill.await_condition(Name::GrowthRefused).await?;
     drill.await_condition(Name::DiskNearlyFull).await?;
     enlarge(drill);
+    Ok(())
+}
+
+pub(super) async fn delete_small(drill: &mut Drill) -> Outcome {
+    delete_from_full(drill, SMALL_KEYS, SMALL_BYTES).await
+}
+
+pub(super) async fn delete_large(drill: &mut Drill) -> Outcome {
+    delete_from_full(drill, BALLAST_KEYS, BALLAST_BYTES).await
+}
+
+async fn delete_from_full(drill: &mut Drill, keys: usize, len: usize) -> Outcome {
+    fill_with(drill, (keys, len), &drill.run.workers(), Capacity::RESERVE_BYTES / 4).await?;
+    drill.await_condition(Name::GrowthRefused).await?;
+    drill.await_condition(Name::DiskNearlyFull).await?;
+    for n in 0..keys * 3 / 4 {
+        drill.command(&format!("DEL ballast:{n}")).await?;
+    }
     Ok(())
 }
 
