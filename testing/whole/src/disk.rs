@@ -148,6 +148,22 @@ impl Disk {
         at_once(store.keep_register(register));
     }
 
+    /// Creates a disk without rows whose configurations are those of this one, but with another cluster's identity.
+    pub(crate) fn of_another_cluster(&self, name: &str) -> Self {
+        let mut register = at_once(self.copy("inspected").memory.store().open()).identity.register;
+        let (_, bytes) = register.ring.as_mut().expect("the cluster is founded");
+        let mut record = decode(bytes);
+        for ring in record.decided.iter_mut().chain(&mut record.vote) {
+            ring.identity = ring.identity.map(|identity| !identity);
+        }
+        *bytes = record.encode_to_vec();
+        let other = Self::new(name);
+        let store = other.memory.store();
+        at_once(store.open());
+        at_once(store.keep_register(register));
+        other
+    }
+
     pub(crate) fn store(&self, scenario: &Scenario) -> Arc<dyn Store> {
         Arc::new(SlowStore {
             memory: self.memory.store(),

@@ -92,6 +92,14 @@ pub(super) async fn stop_clone(drill: &mut Drill) -> Outcome {
     Ok(())
 }
 
+pub(super) async fn stop_foreign(drill: &mut Drill) -> Outcome {
+    let foreign = drill.start_spare("foreign", &drill.run.disk(W1).of_another_cluster("foreign"));
+    drill.await_condition(Name::WorkerRefused).await?;
+    drill.write().await?;
+    drill.run.act(foreign, Action::SwitchOff);
+    Ok(())
+}
+
 /// Starts a client that writes through every frontend, whatever the replies are, until the result is dropped. Conditions
 /// about failing work arise only while there is some.
 fn keep_writing(drill: &Drill) -> JoinSet<()> {
