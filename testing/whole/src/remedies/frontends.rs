@@ -78,3 +78,18 @@ pub(super) async fn align_settings(drill: &mut Drill) -> Outcome {
     drill.restart_frontend(FRONTENDS[1], |_| {}).await;
     Ok(())
 }
+
+pub(super) async fn restore_protection(drill: &mut Drill) -> Outcome {
+    restart_with_maxmemory(drill, true).await;
+    restart_with_maxmemory(drill, false).await;
+    drill.await_condition(Name::ProtectionLost).await?;
+    restart_with_maxmemory(drill, true).await;
+    Ok(())
+}
+
+async fn restart_with_maxmemory(drill: &Drill, is_set: bool) {
+    let bytes = if is_set { 1 << 30 } else { 0 };
+    for frontend in FRONTENDS {
+        drill.restart_frontend(frontend, |config| config.dataset_bytes_max = bytes).await;
+    }
+}

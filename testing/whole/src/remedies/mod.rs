@@ -59,6 +59,7 @@ pub(crate) enum Remedy {
     StartFrontend,
     ForgetFrontend,
     SeparateAddresses,
+    RestoreProtection,
     AlignSettings,
 }
 
@@ -142,6 +143,7 @@ impl Remedy {
             Self::StartFrontend => frontends::start(drill).boxed(),
             Self::ForgetFrontend => frontends::forget(drill).boxed(),
             Self::SeparateAddresses => frontends::separate_addresses(drill).boxed(),
+            Self::RestoreProtection => frontends::restore_protection(drill).boxed(),
             Self::AlignSettings => frontends::align_settings(drill).boxed(),
         };
         steps.await
