@@ -66,6 +66,25 @@ async fn succeed(cluster: &Cluster, args: &[&str]) {
     assert!(output.status.success(), "{output:?}");
 }
 
+/// Gives up the site that `tercet shards` names, whose importer has ended, and divides its source.
+async fn divide_without_the_site(source: &Cluster) {
+    source.wait_for_status("the site is missed", |status| status.replication.absent_sites.len() == 1).await;
+    let identity = eventually("the refusal names the site", async || {
+        let output = source.tercet(&["shards", "2"]).await;
+        assert!(!output.status.success(), "{output:?}");
+        let refusal = String::from_utf8_lossy(&output.stderr);
+        let (_, rest) = refusal.split_once("FOLLOW FORGET ")?;
+        Some(String::from_iter(rest.chars().take_while(char::is_ascii_hexdigit)))
+    })
+    .await;
+    let reply = source.client().await.command(&format!("FOLLOW FORGET {identity}")).await;
+    assert!(!matches!(reply, Reply::Error(_)), "{reply}");
+    source.reshard("2").await;
+    let mut client = source.client().await;
+    expect(&mut client, "SET k divided", Reply::ok()).await;
+    expect(&mut client, "GETRANGE large -1 -1", Reply::bulk("x")).await;
+}
+
 #[tokio::test]
 #[ignore = "slow: starts a cluster of its own"]
 async fn one_copy_lasts_through_a_crash_and_a_switch_and_no_import_runs_backwards() {
@@ -114,4 +133,7 @@ async fn one_copy_lasts_through_a_crash_and_a_switch_and_no_import_runs_backward
     assert!(!back.has_copied().await);
     expect(&mut source, "GET k", Reply::bulk("newest")).await;
     assert!(flatten(&source.command("ACL USERS").await).contains(&"reader".to_owned()));
+
+    back.process.kill().await.expect("the importer runs");
+    Box::pin(divide_without_the_site(&second)).await;
 }
