@@ -85,6 +85,21 @@ async fn divide_without_the_site(source: &Cluster) {
     expect(&mut client, "GETRANGE large -1 -1", Reply::bulk("x")).await;
 }
 
+async fn follow_after_a_merge(source: &Cluster, site: &Cluster) {
+    // A site that was given up before a resharding needs this to return.
+    succeed(site, &["demote", "--force"]).await;
+    let refusal = site.tercet(&["import", &format!("redis://{}", source.resp()), "--follow"]).await;
+    assert!(String::from_utf8_lossy(&refusal.stderr).contains("several shards"), "{refusal:?}");
+    source.reshard("1").await;
+    let (mut writer, mut reader) = (source.client().await, site.client().await);
+    expect(&mut writer, "SETRANGE large 0 y", Reply::Integer(2 * 1024 * 1024)).await;
+    let mut importer = Importer::start(source, site, &[]).await;
+    assert!(importer.has_copied().await);
+    expect(&mut writer, "SET k merged", Reply::ok()).await;
+    expect(&mut reader, "GET k", Reply::bulk("merged")).await;
+    expect(&mut reader, "GETRANGE large 0 1", Reply::bulk("yx")).await;
+}
+
 #[tokio::test]
 #[ignore = "slow: starts a cluster of its own"]
 async fn one_copy_lasts_through_a_crash_and_a_switch_and_no_import_runs_backwards() {
@@ -136,4 +151,5 @@ async fn one_copy_lasts_through_a_crash_and_a_switch_and_no_import_runs_backward
 
     back.process.kill().await.expect("the importer runs");
     Box::pin(divide_without_the_site(&second)).await;
+    Box::pin(follow_after_a_merge(&second, &first)).await;
 }
