@@ -305,6 +305,25 @@ impl Sites {
         assert_eq!(ask(second, 0, "HLEN renewed").await, Reply::Integer(LARGE_ELEMENTS as i64 / 2));
     }
 
+    /// Follows both pieces of advice for a Redis that lacks data: to accept the loss, and to delete the keys and fail
+    /// over.
+    async fn an_incomplete_redis_is_accepted_and_made_complete(&self) {
+        let redis_is = |status: &ClusterStatus, is_complete: bool| {
+            let mut followers = status.replication.followers.iter();
+            followers.any(|it| !it.is_tercet && !it.is_loading && it.lacks.is_empty() == is_complete)
+        };
+        ask(self.first.resp(), RICH_DATABASE, "BF.ADD unsent a").await;
+        self.first.wait_for_status("Redis lacks the filter", |status| redis_is(status, false)).await;
+        for args in [["demote", "--allow-incomplete"], ["promote", "--force"]] {
+            let output = self.first.tercet(&args).await;
+            assert!(output.status.success(), "{output:?}");
+        }
+        ask(self.first.resp(), 0, "FLUSHALL").await;
+        Box::pin(Fault::HandOver.strike(&self.first, 0)).await;
+        self.catch_up().await;
+        self.first.wait_for_status("Redis lacks nothing", |status| redis_is(status, true)).await;
+    }
+
     async fn write_amid(&self, fault: Fault, round: usize, writer: &mut Writer) {
         let is_over = Cell::new(false);
         let faults = async {
@@ -405,4 +424,5 @@ async fn redis_and_a_second_site_stay_equal_to_their_source() {
         sites.first.node("start", "frontend2").await;
         Box::pin(sites.write_amid(fault, round, &mut writer)).await;
     }
+    Box::pin(sites.an_incomplete_redis_is_accepted_and_made_complete()).await;
 }
