@@ -1,21 +1,25 @@
 //! Backups, imports and the archive, while the number of shards changes.
 
+use std::path::Path;
+
 use serde_json::json as value;
 use tercet_common::UnixMillis;
 
 use crate::archive::{json, put_typed};
 use crate::support::cluster::{Cluster, directory, tercet};
 use crate::support::eventually;
+use crate::support::resp::Reply;
 
 const KEYS: usize = 40;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: takes a minute"]
 async fn long_data_goes_in_and_out_with_any_number_of_shards() {
-    let dir = directory();
+    let (dir, home) = (directory(), directory());
     let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
     let (archive, backup, file) = (path("archive"), path("backup"), path("keys.jsonl"));
-    let cluster = Cluster::start(&["--workers", "3", "--frontends", "2", "--archive", &archive]).await;
+    let cluster =
+        Cluster::start_in(home.path(), &["--workers", "3", "--frontends", "2", "--archive", &archive]).await;
     let at = ["--data-dir", cluster.data_dir().to_str().unwrap()];
     let run = async |args: &[&str]| json(&[args, &at].concat()).await.expect(args[0]).remove(0);
     let export = async || {
@@ -71,4 +75,30 @@ async fn long_data_goes_in_and_out_with_any_number_of_shards() {
         status["latest_ms"].as_i64() > Some(last_write),
         "a shard has left without its last upload: {status}"
     );
+    Box::pin(merge_without_the_broken_archive(home.path(), &archive)).await;
+}
+
+/// Starts the stopped cluster of two shards in `home`, breaks its archive, and switches that off to merge the shards.
+async fn merge_without_the_broken_archive(home: &Path, archive: &str) {
+    let expect = async |cluster: &Cluster, line: &str, wanted: Reply| {
+        eventually(line, async || (cluster.client().await.routed(line).await == wanted).then_some(())).await;
+    };
+    let cluster = Cluster::start_in(home, &["--frontends", "2", "--archive", archive]).await;
+    // An upload may create the directory again between the two steps.
+    eventually("a file is in the archive's place", async || {
+        let _ = std::fs::remove_dir_all(archive);
+        std::fs::write(archive, "").ok()
+    })
+    .await;
+    expect(&cluster, "SET unarchived v", Reply::ok()).await;
+    let refusal = cluster.tercet(&["shards", "1"]).await;
+    assert!(!refusal.status.success(), "{refusal:?}");
+    cluster.stop().await;
+
+    let cluster = Cluster::start_in(home, &["--frontends", "2"]).await;
+    expect(&cluster, "GET unarchived", Reply::bulk("v")).await;
+    cluster.reshard("1").await;
+    expect(&cluster, "GET unarchived", Reply::bulk("v")).await;
+    expect(&cluster, "SETRANGE large 1099999 v", Reply::Integer(1_100_000)).await;
+    cluster.stop().await;
 }
