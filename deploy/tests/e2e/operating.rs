@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::support::cluster::directory;
 use crate::support::resp::Reply;
-use crate::support::{Cluster, alone, shared, tercet};
+use crate::support::{Cluster, alone, eventually, shared, tercet};
 
 /// Runs a command against the cluster with `--json`; it must succeed.
 pub(crate) async fn json(cluster: &Cluster, args: &[&str]) -> Value {
@@ -142,7 +142,44 @@ async fn up_reads_its_file_and_a_misspelt_variable_is_named() {
     // A second start with the same ports is told of this cluster, and not of "another program".
     let second = cluster.tercet(&["up", &format!("--resp={}", cluster.resp()), "--rest=127.0.0.1:0"]).await;
     assert!(String::from_utf8_lossy(&second.stderr).contains("another `tercet up` runs"), "{second:?}");
+    Box::pin(the_doctors_statements_correct_a_database(&cluster)).await;
     cluster.stop().await;
+}
+
+async fn the_doctors_statements_correct_a_database(cluster: &Cluster) {
+    let doctor = async || String::from_utf8(cluster.tercet(&["doctor"]).await.stdout).ok();
+    // A worker that opens its database again ends the other sessions.
+    let execute = async |statement: &str| {
+        eventually(statement, async || cluster.sql("w1").await.batch_execute(statement).await.ok()).await;
+    };
+    for (name, wrong) in [("autovacuum", "off"), ("track_counts", "off"), ("max_connections", "16")] {
+        let apply = async |statement: &str| {
+            execute(statement).await;
+            if name == "max_connections" {
+                cluster.node("stop", "w1-db").await;
+                cluster.node("start", "w1-db").await;
+            } else {
+                execute("SELECT pg_reload_conf()").await;
+            }
+        };
+        let start = format!("ALTER SYSTEM SET {name} = ");
+        apply(&format!("{start}{wrong}")).await;
+        let advised = eventually("the doctor prints a statement", async || {
+            let text = doctor().await?;
+            Some(text[text.find(&start)?..].split_once(',')?.0.to_owned())
+        })
+        .await;
+        apply(&advised).await;
+        eventually("the doctor accepts the setting", async || {
+            doctor()
+                .await
+                .filter(|text| text.matches("commits durably").count() == 3 && !text.contains(&start))
+        })
+        .await;
+    }
+    cluster.wait_until_whole().await;
+    let mut client = cluster.client().await;
+    eventually("writes go on", async || (client.command("SET k v").await == Reply::ok()).then_some(())).await;
 }
 
 #[tokio::test]
