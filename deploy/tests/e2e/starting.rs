@@ -86,6 +86,11 @@ async fn a_first_start_may_be_killed_at_any_step() {
         until_one_is_there(&step.iter().map(|name| dir.path().join(name)).collect::<Vec<_>>()).await;
         kill_and_wait(up, dir.path()).await;
     }
+    // A port that is in use stops a start too, and another port is all that the next one needs.
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let taken = format!("--resp={}", listener.local_addr().unwrap());
+    let refusal = tercet(&["up", &taken, FREE_PORTS[1], "--data-dir", dir.path().to_str().unwrap()]).await;
+    assert!(text(&refusal.stderr).contains("choose another port"), "{refusal:?}");
     let cluster = Cluster::start_in(dir.path(), &[]).await;
     let () = cluster.redis().await.set("k", 1).await.unwrap();
     cluster.stop().await;
