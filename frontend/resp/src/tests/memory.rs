@@ -90,6 +90,11 @@ async fn a_frontend_without_headroom_still_runs_small_pipelines_but_no_large_tra
     client.ask("INCR n\r\nINCR n\r\nGET n", ":1\r\n:2\r\n$1\r\n2\r\n").await;
     let pairs = String::from_iter((0..2_000).map(|nth| format!(" k{nth} v")));
     client.play(&format!("MSET{pairs} => -OOM the command needs…\nEXISTS k0 => 0")).await;
+    for first in (0..2_000).step_by(100) {
+        let piece = String::from_iter((first..first + 100).map(|nth| format!(" k{nth} v")));
+        client.ok(&format!("MSET{piece}")).await;
+    }
+    client.play("EXISTS k0 k1999 => 2").await;
 }
 
 #[tokio::test]
