@@ -45,6 +45,13 @@ async fn a_pipeline_beyond_the_budget_is_answered_up_to_a_command_and_refused_fr
     assert!(count < 50 && counting_pipeline(count).1.replace("\r\n", "\n").starts_with(replies));
     assert_eq!((replies.matches(':').count(), refusal), (count, &*format!("{PIPELINE_TOO_LONG}\n")));
     assert!(matches!(end, End::SlowReader));
+
+    // The rest is served in shorter pipelines, within the same budget.
+    let (mut client, (commands, replies)) = (server.connect_within(Budget::new(0)), counting_pipeline(1));
+    for n in count + 1..=50 {
+        client.send(commands.clone()).await;
+        client.expect(replies.replacen(":1", &format!(":{n}"), 1)).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
