@@ -35,6 +35,8 @@ async fn clients_see_a_redis_cluster() {
         "MSET b 1 {b}2 2 => OK
          GET a => (MOVED 15495 127.0.0.1:
          MGET a b => (CROSSSLOT
+         EXISTS b 2 => (CROSSSLOT
+         EXISTS b {b}2 => 2
          CLUSTER SLOTS => [[0, 8191,
          MULTI => OK
          INCR b => QUEUED
