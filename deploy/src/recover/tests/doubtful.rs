@@ -1,9 +1,14 @@
 //! What a recovery does with the keys whose fate is in doubt.
 
 use std::fs::File;
+use std::process::ExitCode;
 
+use clap::Parser;
+use tercet_coordinator::Coordinator;
+use tercet_coordinator::memory::MemoryEngine;
 use tercet_core::transactions::names;
 use tercet_formats::{Entry, Input, Record as Saved, rdb};
+use tercet_transfer::import::{self, ImportArgs};
 
 use super::*;
 
@@ -31,6 +36,38 @@ async fn recover_and_read(rig: &mut Rig) -> BTreeMap<Doubt, Vec<Saved>> {
     files.into_iter().map(|file| (file.doubt, read(file.path))).collect()
 }
 
+#[derive(Parser)]
+struct Import {
+    #[command(flatten)]
+    args: ImportArgs,
+}
+
+/// Saves the doubtful keys, and imports each file into an empty server as the advice says. Returns a client of it.
+async fn save_and_import(rig: &mut Rig) -> redis::aio::MultiplexedConnection {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, config) =
+        (listener.local_addr().unwrap(), Arc::new(tercet_config::Config::new(Vec::new())));
+    tokio::spawn(tercet_resp::serve(
+        listener,
+        config,
+        Coordinator::new(MemoryEngine::new()),
+        Default::default(),
+    ));
+    let (plan, dir) = (rig.plan().await.unwrap(), tempfile::tempdir().unwrap());
+    let mut report = plan.survey(0, &|_, _| ()).await.unwrap();
+    report.save_doubtful_keys_in(&dir.path().join("saved"));
+    let resp = format!("--resp={address}");
+    for file in plan.save_doubtful_keys(&report).await.unwrap() {
+        for (option, succeeds) in [(Some("--verify"), false), (None, true), (Some("--verify"), true)] {
+            let words = ["import", file.path.to_str().unwrap(), resp.as_str()].into_iter().chain(option);
+            let Import { args } = Import::try_parse_from(words).unwrap();
+            let code = tokio::task::spawn_blocking(move || import::run(args)).await.unwrap().unwrap();
+            assert_eq!(code == ExitCode::SUCCESS, succeeds, "{option:?}");
+        }
+    }
+    tercet_harness::client::library(address, None).await.unwrap()
+}
+
 fn strings(keys: &[Saved]) -> Vec<(&[u8], Bytes)> {
     keys.iter().map(|saved| (&saved.key[..], saved.value.string().unwrap())).collect()
 }
@@ -56,6 +93,12 @@ async fn keys_that_are_taken_as_deleted_are_saved_whole() {
     // The log is as recent as the collection, so it is replayed.
     rig.put(ALL, key("{t}latest"), 6, text("v")).await;
     rig.collect(&[2], "t", 5).await;
+
+    let mut client = save_and_import(&mut rig).await;
+    let mut reads = redis::pipe();
+    reads.hlen("{t}hash").get("{t}string").cmd("SELECT").arg(3).ignore().get("{t}third");
+    let imported: (usize, String, String) = reads.query_async(&mut client).await.unwrap();
+    assert_eq!(imported, (200, "new".to_owned(), "v".to_owned()));
 
     let saved = recover_and_read(&mut rig).await;
     let [hash, string, third] = &saved[&Doubt::TakenAsDeleted][..] else { panic!("{saved:?}") };
