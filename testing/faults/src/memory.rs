@@ -1,9 +1,10 @@
 //! `tercet-faults memory`: shows the peak resident size of each process under each kind of large work, with the memory
 //! that the Helm chart gives it, and fails if one exceeds that.
 //!
-//! Each row runs at the active frontend, then through the standby, and then at the second site unless it writes. All
+//! Most rows run at the active frontend, then through the standby, and then at the second site unless they write. All
 //! rows use the same processes, so a peak includes the caches and the index that earlier rows have filled.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::process::{ExitCode, Stdio};
@@ -49,6 +50,8 @@ enum Kind {
     /// The clients speak HTTP, and leave without reading.
     Browses,
     Writes,
+    /// The clients repeat their writes at the active frontend until a backup is complete.
+    WritesBesideBackup,
 }
 
 /// One kind of large work. Each client sends all its commands before it reads a reply.
@@ -88,6 +91,9 @@ const ROWS: &[Row] = &[
     row("unread-many", Kind::ReadsLate, 500, 64, |_, _| line("LRANGE list 0 99")),
     row("unread-http", Kind::Browses, 500, 1, |_, _| {
         "GET /v1/kv/list HTTP/1.1\r\nHost: localhost\r\n\r\n".into()
+    }),
+    row("backup", Kind::WritesBesideBackup, 2, 8, |client, nth| {
+        padded(&format!("SET busy:{client}:{nth}"), 1, MIB / 8)
     }),
 ];
 
@@ -132,6 +138,27 @@ impl Row {
         }
         Ok(outcomes)
     }
+
+    /// Backs the cluster at `at` up, and runs the clients again and again meanwhile. Returns their kinds of reply.
+    async fn beside_backup(&self, binary: &Binary, at: SocketAddr) -> anyhow::Result<BTreeSet<String>> {
+        let (dir, is_done) = (tempfile::tempdir()?, Cell::new(false));
+        let backup = async {
+            binary.call(&["backup", &dir.path().to_string_lossy(), "--resp", &at.to_string()]).await?;
+            is_done.set(true);
+            anyhow::Ok(())
+        };
+        let writes = async {
+            let mut outcomes = BTreeSet::new();
+            while !is_done.get() {
+                let clients = (0..self.clients).map(|nth| self.client(at, nth));
+                outcomes.extend(try_join_all(clients).await?.into_iter().flatten());
+                sleep(POLL).await;
+            }
+            anyhow::Ok(outcomes)
+        };
+        let ((), outcomes) = tokio::try_join!(backup, writes)?;
+        Ok(outcomes)
+    }
 }
 
 pub(crate) async fn run(args: &Args, binary: &Binary) -> anyhow::Result<ExitCode> {
@@ -164,7 +191,15 @@ pub(crate) async fn run(args: &Args, binary: &Binary) -> anyhow::Result<ExitCode
     for row in ROWS.iter().filter(|row| args.only.is_empty() || args.only.iter().any(|name| name == row.name))
     {
         let mut outcomes = BTreeSet::new();
-        let passes = if row.kind == Kind::Writes { 2 } else { 3 };
+        let passes = match row.kind {
+            Kind::Reads | Kind::ReadsLate | Kind::Browses => 3,
+            Kind::Writes => 2,
+            Kind::WritesBesideBackup => {
+                outcomes =
+                    timeout(TIMEOUT, row.beside_backup(binary, active.address)).await.context(row.name)??;
+                0
+            }
+        };
         for (pass, (up, frontend)) in frontends.into_iter().take(passes).enumerate() {
             let mut at = frontend.address;
             if row.kind == Kind::Browses {
