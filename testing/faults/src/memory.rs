@@ -52,6 +52,8 @@ enum Kind {
     Writes,
     /// The clients repeat their writes at the active frontend until a backup is complete.
     WritesBesideBackup,
+    /// The second site gives its place up, and copies the whole source. There are no clients.
+    Copies,
 }
 
 /// One kind of large work. Each client sends all its commands before it reads a reply.
@@ -95,6 +97,7 @@ const ROWS: &[Row] = &[
     row("backup", Kind::WritesBesideBackup, 2, 8, |client, nth| {
         padded(&format!("SET busy:{client}:{nth}"), 1, MIB / 8)
     }),
+    row("site-copy", Kind::Copies, 0, 0, |_, _| Vec::new()),
 ];
 
 fn line(words: &str) -> Vec<u8> {
@@ -171,8 +174,9 @@ pub(crate) async fn run(args: &Args, binary: &Binary) -> anyhow::Result<ExitCode
     let [active, standby] = source.active_and_standby().await?;
     let [second, _] = site.active_and_standby().await?;
     let (from, to) = (format!("redis://{}", active.address), second.address.to_string());
-    let importer =
-        binary.command(&["import", &from, "--follow", "--resp", &to]).stdout(Stdio::null()).spawn()?;
+    let import =
+        || binary.command(&["import", &from, "--follow", "--resp", &to]).stdout(Stdio::null()).spawn();
+    let mut importer = import()?;
     ask(active.address, "FT.CREATE words PREFIX 1 doc: SCHEMA text TEXT").await?;
 
     // Each column has its processes, and the memory that each may take.
@@ -194,6 +198,21 @@ pub(crate) async fn run(args: &Args, binary: &Binary) -> anyhow::Result<ExitCode
         let passes = match row.kind {
             Kind::Reads | Kind::ReadsLate | Kind::Browses => 3,
             Kind::Writes => 2,
+            Kind::Copies => {
+                importer.kill().await?;
+                site.tercet(&["demote", "--force"]).await?;
+                let before = copies(active.address).await?;
+                importer = import()?;
+                columns.last_mut().context("the importer has a column")?.0 =
+                    Vec::from_iter(importer.id().map(u32::cast_signed));
+                wait::until(TIMEOUT, POLL, async || {
+                    ensure!(copies(active.address).await? != before, "no copy has begun");
+                    Ok(())
+                })
+                .await?;
+                outcomes.insert("copied".to_owned());
+                0
+            }
             Kind::WritesBesideBackup => {
                 outcomes =
                     timeout(TIMEOUT, row.beside_backup(binary, active.address)).await.context(row.name)??;
@@ -226,6 +245,13 @@ pub(crate) async fn run(args: &Args, binary: &Binary) -> anyhow::Result<ExitCode
     ask(standby.address, "FT.SEARCH words * LIMIT 0 0").await?;
     fits &= show_peaks("failover", &columns, "served")?;
     Ok(if fits { ExitCode::SUCCESS } else { VIOLATED.into() })
+}
+
+/// Returns the number of copies that a frontend has begun to send to followers.
+async fn copies(at: SocketAddr) -> anyhow::Result<u64> {
+    let mut connection = client::library(at, Some(TIMEOUT)).await?;
+    let info: redis::InfoDict = redis::cmd("INFO").arg("stats").query_async(&mut connection).await?;
+    info.get("sync_full").context("INFO has no sync_full")
 }
 
 /// Repeats a command until its reply is neither an error nor null.
