@@ -88,7 +88,9 @@ async fn check_archive(coordinator: &Coordinator) -> Result<(), String> {
     let began = Instant::now();
     while let Some(archive) = coordinator.status().archive.filter(|it| it.lag_ms > ARCHIVE_LAG_MAX_MS) {
         if began.elapsed() >= ARCHIVE_CATCH_UP_TIMEOUT {
-            return Err(format!("the archive has to catch up first: {archive}"));
+            return Err(format!(
+                "the archive has to catch up first: {archive}. If it cannot be mended, switch it off"
+            ));
         }
         tokio::time::sleep(ARCHIVE_CATCH_UP_TIMEOUT / 20).await;
     }

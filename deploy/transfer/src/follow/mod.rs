@@ -135,7 +135,7 @@ pub(super) fn is_chosen(
     let obstacle = if database.is_some() {
         "the URL names one database"
     } else if source.slots().is_sharded() || cluster.slots().is_sharded() {
-        "one of the two has several shards"
+        "one of the two has several shards (`tercet shards 1` joins them)"
     } else if role.is_none() || !source.info("replication")?.contains_key("tercet_role") {
         "one of the two runs an earlier release"
     } else if is_site {
