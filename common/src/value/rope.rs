@@ -49,17 +49,23 @@ impl Rope {
         let range = range.start.min(self.len)..range.end.min(self.len);
         spend(range.len() / CHUNK_BYTES);
         let mut out = vec![0; range.len()];
+        self.visit(range.clone(), |offset, chunk| {
+            out[offset - range.start..][..chunk.len()].copy_from_slice(chunk);
+            false
+        });
+        out.into()
+    }
+
+    /// Calls `is_done` with the offset and bytes of each chunk, cut to `range`, in order, until it returns true.
+    /// No chunk is empty. The bytes that are passed over are zero.
+    pub fn visit(&self, range: Range<usize>, mut is_done: impl FnMut(usize, &[u8]) -> bool) {
         let first = self.chunks.search(&name(range.start - range.start % CHUNK_BYTES)).0;
         self.chunks.find(first..self.chunks.len(), |key, chunk| {
             let offset = split_number(key).0.min(LEN_MAX as u64) as usize;
             let (start, end) = (offset.max(range.start), (offset + chunk.len()).min(range.end));
-            if start < end {
-                out[start - range.start..end - range.start]
-                    .copy_from_slice(&chunk[start - offset..end - offset]);
-            }
-            offset + CHUNK_BYTES >= range.end
+            (start < end && is_done(start, &chunk[start - offset..end - offset]))
+                || offset + CHUNK_BYTES >= range.end
         });
-        out.into()
     }
 
     pub fn to_bytes(&self) -> Bytes {

@@ -44,9 +44,12 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
         let range = BitRange::clamp(start, end, unit, len);
         // The work is charged in advance, so that a long count moves to a thread with nothing to repeat.
         pages::spend(range.bytes().len() / BYTES_PER_WORK);
-        Ok(Reply::length(
-            range.parts().map(|part| count(range, part.start, &view.read_string(0, part))).sum(),
-        ))
+        let mut ones = 0;
+        view.visit_string(0, range.bytes(), |offset, part| {
+            ones += count(range, offset, part);
+            false
+        });
+        Ok(Reply::length(ones))
     }))
 }
 

@@ -73,10 +73,18 @@ impl Range {
         if range.is_empty() {
             return None;
         }
-        let hit = range.parts().find_map(|part| {
-            pages::spend(part.len() / BYTES_PER_WORK);
-            find_in_part(bit, range, part.start, &view.read_string(0, part))
+        let (mut hit, mut rest) = (None, range.bytes());
+        view.visit_string(0, range.bytes(), |offset, part| {
+            if !bit && offset > rest.start {
+                return true;
+            }
+            hit = find_in_part(bit, range, offset, part);
+            rest.start = hit.map_or(offset + part.len(), |at| at / BITS_PER_BYTE);
+            pages::spend((rest.start - offset) / BYTES_PER_WORK);
+            hit.is_some()
         });
+        // Without a hit, the rest begins with a gap in a rope, which reads as zeros.
+        let hit = hit.or_else(|| find_in_part(bit, range, rest.next()?, &[0]));
         let behind = (!bit && self.end.is_none()).then_some(len * BITS_PER_BYTE);
         hit.or(behind)
     }

@@ -2,11 +2,8 @@
 
 use std::ops::Range;
 
-use super::{BITS_PER_BYTE, READ_BYTES};
+use super::BITS_PER_BYTE;
 use crate::{Args, CommandError};
-
-/// The length of the first part of a range. It is short, because a search often ends early.
-const FIRST_READ_BYTES: usize = 2 * 1024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Unit {
@@ -65,16 +62,6 @@ impl BitRange {
         if self.is_empty() { 0..0 } else { self.start / BITS_PER_BYTE..self.end.div_ceil(BITS_PER_BYTE) }
     }
 
-    /// Cuts [`Self::bytes`] into the parts that are read at a time. None is empty.
-    pub(super) fn parts(self) -> impl Iterator<Item = Range<usize>> {
-        let (mut rest, mut len) = (self.bytes(), FIRST_READ_BYTES);
-        std::iter::from_fn(move || {
-            let part = rest.start..rest.end.min(rest.start + len);
-            (rest.start, len) = (part.end, READ_BYTES.min(2 * len));
-            (!part.is_empty()).then_some(part)
-        })
-    }
-
     /// Returns a mask of the bits inside the range for the byte at `at`, which the range must touch.
     pub(super) fn mask(self, at: usize) -> u8 {
         let first = at * BITS_PER_BYTE;
@@ -110,7 +97,7 @@ mod tests {
     fn partial_bytes_at_the_edges_are_masked() {
         let masks = |start, end| {
             let range = BitRange { start, end };
-            range.parts().flatten().map(|at| (at, range.mask(at))).collect::<Vec<_>>()
+            range.bytes().map(|at| (at, range.mask(at))).collect::<Vec<_>>()
         };
         assert_eq!(masks(0, 24), [(0, 0xff), (1, 0xff), (2, 0xff)]);
         assert_eq!(masks(3, 6), [(0, 0b0001_1100)]);

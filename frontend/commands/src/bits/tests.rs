@@ -51,6 +51,21 @@ fn ranges_of_long_strings_are_counted_and_searched() {
 }
 
 #[test]
+fn the_gaps_of_a_rope_count_as_zeros() {
+    let (mut store, mut rope, mut bytes) = (Store::default(), Rope::default(), [0; 900]);
+    for ones in [126..252, 378..400, 504..630, 900..900] {
+        bytes[ones.clone()].fill(0xff);
+        rope.write(ones.start, &bytes[ones]);
+    }
+    let entry = Entry { value: Value::Rope(rope), expires_at: None };
+    store.entries.insert(Key::new(Store::DATABASE, "k").unwrap(), entry);
+    let edges = [1, 126, 252, 378, 400, 504, 630, 899].map(|at| [at * 8 - 1, at * 8, at * 8 + 3]).concat();
+    for first in &edges {
+        edges.iter().for_each(|last| check_range(&mut store, &bytes, *first, *last));
+    }
+}
+
+#[test]
 fn strings_of_any_lengths_are_combined() {
     /// Gives a bit of the result from that of the first source, and the number of others that have it set.
     type Rule = fn(bool, usize) -> bool;

@@ -30,6 +30,23 @@ impl View<'_> {
         }
     }
 
+    /// Lends a range of the string in key number `at` in parts, as [`Rope::visit`] does. Check the type with
+    /// [`Self::string_len`] first.
+    pub(crate) fn visit_string(
+        &self,
+        at: usize,
+        range: Range<usize>,
+        mut is_done: impl FnMut(usize, &[u8]) -> bool,
+    ) {
+        /// The length of the parts of a plain string, between which the caller can account for its work.
+        const PART_BYTES: usize = 16 * 1024;
+        if let Some(Entry { value: Value::Rope(rope), .. }) = self.entry(at) {
+            return rope.visit(range, is_done);
+        }
+        let bytes = self.read_string(at, range.clone());
+        range.step_by(PART_BYTES).zip(bytes.chunks(PART_BYTES)).any(|(offset, part)| is_done(offset, part));
+    }
+
     /// Overwrites bytes from `offset` on. The string is created or filled up with zeros as needed.
     /// Check the type with [`Self::string_len`] first.
     pub fn write_string(&mut self, at: usize, offset: usize, bytes: &[u8]) {
