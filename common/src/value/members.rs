@@ -11,7 +11,7 @@ use crate::encoding::{Record, net};
 use crate::pages::{Builder, Item, Tree};
 
 /// Up to this many members keep their insertion order, like a listpack in Redis.
-const LISTED_MAX: usize = 128;
+pub(super) const LISTED_MAX: usize = 128;
 /// The most bytes of members that are kept in insertion order. Finding such a member reads all of them, so their length
 /// is limited as well as their number.
 const LISTED_BYTES_MAX: usize = 256 * 1024;
@@ -42,6 +42,12 @@ pub(super) struct Members<const LISTED: usize = LISTED_MAX> {
     /// members are sorted, and otherwise counts insertions.
     pub(super) tree: Tree,
     is_sorted: bool,
+}
+
+/// Whether members with these names and no data are sure to keep their insertion order.
+pub(super) fn stay_listed(names: &[Bytes]) -> bool {
+    // The other half is more than enough for what the records add to the names.
+    names.len() <= LISTED_MAX && names.iter().map(Bytes::len).sum::<usize>() <= LISTED_BYTES_MAX / 2
 }
 
 /// Returns the member's name from a record whose key is a number followed by that name.

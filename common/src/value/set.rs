@@ -6,7 +6,7 @@ use bytes::Bytes;
 use smallvec::smallvec;
 
 use super::elements::{Buffer, Trees, Visitor};
-use super::members::{Members, Scan, name_of};
+use super::members::{LISTED_MAX, Members, Scan, name_of, stay_listed};
 use super::{Collection, Damaged, Edits};
 use crate::encoding::Record;
 use crate::pages::Tree;
@@ -53,6 +53,11 @@ impl Set {
         integers.into_iter().flatten().chain(others.into_iter().flatten())
     }
 
+    /// Lends each member to `visit`, in any order. It is quicker than [`Self::iter`].
+    pub fn for_each(&self, mut visit: impl FnMut(&[u8])) {
+        self.members.for_each(|name, _| visit(name));
+    }
+
     fn names(&self) -> impl Iterator<Item = Bytes> {
         self.members.tree.iter().map(|item| name_of(&item))
     }
@@ -72,6 +77,37 @@ impl Set {
         let mut integers = integers.collect::<Option<Vec<(i64, Bytes)>>>()?;
         integers.sort_unstable();
         Some(integers.into_iter().map(|(_, member)| member).collect())
+    }
+
+    /// Orders distinct members as a set does to which they are added one by one, mostly without building it.
+    pub fn order_distinct(mut members: Vec<Bytes>) -> Vec<Bytes> {
+        if stay_listed(&members) {
+            let integers = members.iter().map_while(|member| integer(member)).count();
+            Self::sort_if_integers(&mut members[..integers]);
+        } else if !Self::sort_if_integers(&mut members) {
+            return Self::from_iter(members).iter().collect();
+        }
+        members
+    }
+
+    /// Does the same as [`Self::order_distinct`] for members that come from one set, in its order.
+    pub fn order_subset(mut members: Vec<Bytes>) -> Vec<Bytes> {
+        if members.len() <= LISTED_MAX {
+            return Self::order_distinct(members);
+        }
+        // Unless they are few integers, so many members are sorted by hash in both sets.
+        Self::sort_if_integers(&mut members);
+        members
+    }
+
+    /// Sorts the members by value if they are few and all are integers, and returns whether they are.
+    pub fn sort_if_integers(members: &mut [Bytes]) -> bool {
+        let are_integers =
+            members.len() <= INTEGERS_MAX && members.iter().all(|member| integer(member).is_some());
+        if are_integers {
+            members.sort_by_cached_key(|member| integer(member));
+        }
+        are_integers
     }
 
     /// Adds a member, and returns whether it is new.

@@ -122,6 +122,11 @@ impl SortedSet {
         self.range(0..self.len())
     }
 
+    /// Lends the name and score of each member to `visit`, in any order. It is quicker than [`Self::iter`].
+    pub fn for_each(&self, mut visit: impl FnMut(&[u8], Score)) {
+        self.scores.for_each(|name, data| visit(name, intact(decode(data))));
+    }
+
     /// Returns the range of ranks of the members whose scores lie between `min` and `max`.
     pub fn ranks_by_score(&self, min: Bound<Score>, max: Bound<Score>) -> Range<usize> {
         self.ranks_between(min, max, |(ordinal, _), bound| ordinal.cmp(&bound.ordinal()))

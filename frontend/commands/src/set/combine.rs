@@ -7,7 +7,6 @@ use hashbrown::HashSet;
 use tercet_common::Value;
 use tercet_common::value::Set;
 
-use super::order;
 use crate::sieve::{self, Source};
 use crate::{
     Args, Call, Category, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply,
@@ -115,8 +114,8 @@ fn reply(mut args: Args, operation: Operation) -> Result<Call, CommandError> {
     Ok(Call::new(keys, move |view| {
         let members = combined(sources(view, view.places())?, operation);
         let members = match operation {
-            Operation::Intersection | Operation::Difference => order::of_subset(members),
-            Operation::Union if members.len() <= SMALL_UNION_MAX => order::of_distinct(distinct(members)),
+            Operation::Intersection | Operation::Difference => Set::order_subset(members),
+            Operation::Union if members.len() <= SMALL_UNION_MAX => Set::order_distinct(distinct(members)),
             Operation::Union => Set::from_iter(members).iter().collect(),
         };
         Ok(Reply::Set(members.into_iter().map(Reply::Bulk).collect()))
@@ -156,7 +155,7 @@ fn combined(mut sources: Vec<Source<'_>>, operation: Operation) -> Vec<Bytes> {
             let mut members: Vec<_> = sieve::difference(&sources).map(|(name, _)| name).collect();
             // The rest of a large first set has the order that this set would have without the other members.
             if sieve::is_first_above_average(&sources) {
-                order::sort_if_integers(&mut members);
+                Set::sort_if_integers(&mut members);
             }
             members
         }

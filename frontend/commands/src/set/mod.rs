@@ -2,7 +2,6 @@
 
 mod combine;
 mod edit;
-mod order;
 mod random;
 mod read;
 mod scan;

@@ -53,8 +53,8 @@ impl<'a> Source<'a> {
     pub(super) fn for_each(&self, mut visit: impl FnMut(&[u8], f64)) {
         match self {
             Self::Missing => {}
-            Self::Plain(set) => set.iter().for_each(|name| visit(&name, 1.0)),
-            Self::Sorted(set) => set.iter().for_each(|(name, score)| visit(&name, score.get())),
+            Self::Plain(set) => set.for_each(|name| visit(name, 1.0)),
+            Self::Sorted(set) => set.for_each(|name, score| visit(name, score.get())),
         }
     }
 }
