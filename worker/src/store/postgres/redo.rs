@@ -40,6 +40,10 @@ const APPLY_ROWS: usize = 1_000;
 /// The most rows that one statement applies to the table. A statement that ran for seconds would block commits of its
 /// rows, and its timeout would close the store, on all replicas of a partition at once.
 pub(super) const STATEMENT_ROWS_MAX: usize = 2 * APPLY_ROWS;
+/// The weight, in bytes, that one statement should apply beside interactive clients, whose commits may wait for its rows.
+const SHORT_STATEMENT_BYTES: usize = 128 * 1024;
+/// The most short statements that a batch is divided into. Each needs a commit, and a settle request has a deadline.
+const SHORT_STATEMENTS_MAX: usize = 64;
 /// The most log rows deleted per statement.
 const TRIM_ROWS_MAX: i64 = 500;
 /// The fewest log rows worth deleting, unless that empties the log.
@@ -187,7 +191,11 @@ async fn apply(session: &Session, mut batch: Batch) -> Result<(), StoreError> {
         let memtable = session.memtable.lock();
         batch.retain(|(place, row)| memtable.holds(place, row.ballot));
     }
-    for part in batch.chunks(STATEMENT_ROWS_MAX) {
+    let statements = session.scheduler.share().map_or(1, |_| {
+        let bytes: usize = batch.iter().map(|(_, row)| row.weight()).sum();
+        (bytes / SHORT_STATEMENT_BYTES).clamp(1, SHORT_STATEMENTS_MAX)
+    });
+    for part in batch.chunks(batch.len().div_ceil(statements).clamp(1, STATEMENT_ROWS_MAX)) {
         let mut rows = Vec::from_iter(part.iter().map(|(place, row)| (*place, &**row)));
         {
             let purge = session.purge.lock();
