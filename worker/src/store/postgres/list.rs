@@ -27,6 +27,8 @@ const STEP_ROWS_UNWEIGHED: usize = 1_000;
 const SHORT_KEY_BYTES: usize = 512;
 /// The time after which a listing returns the keys that it has found so far, and the place at which to continue.
 const PAGE_TIMEOUT: Duration = Duration::from_millis(100);
+/// That time for the pages of large values. Only background work lists those, and its steps have to be short.
+const BACKGROUND_PAGE_TIMEOUT: Duration = Duration::from_millis(5);
 
 /// The query that lists keys of database 0, by walking the primary key.
 pub(super) static LIST: LazyLock<String> = LazyLock::new(|| list_statement("tercet.entry", "true"));
@@ -38,7 +40,7 @@ pub(super) static LIST_NUMBERED: LazyLock<String> =
 pub(super) fn list_by(access: Access) -> String {
     let rows = access.rows("$5::smallint", "$7::bytea");
     match access {
-        Access::Index => list_statement(&rows, "true"),
+        Access::Index | Access::PageIndex => list_statement(&rows, "true"),
         Access::SequentialScan => {
             format!("SELECT * FROM ({} LIMIT $4) AS e ORDER BY 1, 2", selection(&rows, "true"))
         }
@@ -77,6 +79,8 @@ pub(super) async fn list(
     }
     let mut access = prefixes::access(session, &options.filter).await?;
     let walk = if options.filter.database == Database::ZERO { &LIST } else { &LIST_NUMBERED };
+    let timeout =
+        if options.filter.database == Database::PAGES { BACKGROUND_PAGE_TIMEOUT } else { PAGE_TIMEOUT };
     let began = Instant::now();
     let mut lister = Lister::new(options);
     let (mut at, mut seen) = ((from.partition, from.hash), Seen::default());
@@ -115,7 +119,7 @@ pub(super) async fn list(
             reading.with(|memtable, flush| merge::listing(table, (at, next), memtable, flush, &mut lister));
         match next {
             _ if !has_capacity => return Ok(lister.listing),
-            Some(next) if began.elapsed() < PAGE_TIMEOUT && lister.missing() > 0 => at = next,
+            Some(next) if began.elapsed() < timeout && lister.missing() > 0 => at = next,
             next => return Ok(Listing { next, ..lister.listing }),
         }
     }
@@ -133,16 +137,17 @@ async fn query_step(
     let last = smallint(options.last_partition);
     let kind = data_type.map(|data_type| i16::from(data_type.code()));
     let prefix = Some(&prefix[..]).filter(|prefix| !prefix.is_empty());
-    let (database, limit, milestones) = (database_column(*database), limit as i64, milestones(limit));
+    let (database, limit, milestones) =
+        (database_column(*database), limit as i64, milestones(*database, limit));
     let params: [&(dyn ToSql + Sync); 8] =
         [&partition, &hash, &last, &limit, &database, &kind, &prefix, &milestones];
     query(session, sql, &params).await
 }
 
 /// Milestones per 256 unwanted rows: few enough to cost little, and enough to stop a statement
-/// after a few hundred thousand rows.
-fn milestones(limit: usize) -> i32 {
-    1 + limit as i32 / 1_000
+/// after a few hundred thousand rows. The background's listing of pages stops after several thousand.
+fn milestones(database: Database, limit: usize) -> i32 {
+    1 + limit as i32 / if database == Database::PAGES { 32 } else { 1_000 }
 }
 
 /// A listing's progress.

@@ -22,6 +22,8 @@ use super::{Session, disk};
 const TABLE_ROWS_MIN: u64 = 10_000;
 /// A prefix is rare if it has fewer keys than this, and than an eighth of the table.
 const RARE_KEYS_MAX: u64 = 20_000;
+/// The most pages of large values that a listing takes from their index.
+const RARE_PAGES_MAX: u64 = 4_000;
 /// The most prefixes that are remembered as common, each for `COMMON_FOR`. That spares the further pages of a scan from
 /// counting the prefix's keys again.
 const COMMON_MAX: usize = 64;
@@ -47,6 +49,8 @@ const HEAD_BYTES: usize = 128;
 /// The SQL condition for the rows in the prefix index: the live keys of clients. No other statement has this cast, so
 /// the planner gives none of them this index.
 const IS_INDEXED: &str = "kind::int::boolean AND database < 16384";
+/// The SQL condition and order that make the planner use the index `entry_page`.
+const INDEXED_PAGES: &str = "database = 16388 AND kind <> 0 ORDER BY substr(key, 7)";
 const IS_BUILT: &str =
     "EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass('tercet.entry_prefix') AND indisvalid)";
 
@@ -64,6 +68,8 @@ pub(super) enum Access {
     Index,
     /// Scan the table in the order of its blocks, without verifying the checksums of keys that lack the prefix.
     SequentialScan,
+    /// Use the index of the pages of large values. A walk would pass over the rows of all databases but 0.
+    PageIndex,
 }
 
 impl Access {
@@ -77,6 +83,7 @@ impl Access {
             Self::SequentialScan => {
                 format!("kind <> 0 AND key >= {prefix} AND position({prefix} IN key) = 1")
             }
+            Self::PageIndex => INDEXED_PAGES.to_owned(),
         };
         format!("(SELECT * FROM tercet.entry WHERE database = {database} AND {condition} OFFSET 0)")
     }
@@ -102,6 +109,13 @@ pub(super) async fn access(
             .iter()
             .any(|(at, of, other)| of == database && other.starts_with(prefix) && at.elapsed() < COMMON_FOR)
     };
+    if rows >= TABLE_ROWS_MIN && *database == Database::PAGES && !is_known_as_common() {
+        let more = format!("SELECT FROM tercet.entry WHERE {INDEXED_PAGES} OFFSET {RARE_PAGES_MAX} LIMIT 1");
+        if query(session, &more, &[]).await?.is_empty() {
+            return Ok(Some(Access::PageIndex));
+        }
+        note_common(session, filter);
+    }
     if rows < TABLE_ROWS_MIN || prefix.is_empty() || database.is_hidden() || is_known_as_common() {
         return Ok(None);
     }

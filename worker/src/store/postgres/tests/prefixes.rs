@@ -12,12 +12,16 @@ fn filter(prefix: &[u8]) -> KeyFilter {
 }
 
 async fn listed(store: &PostgresStore, prefix: &[u8], limit: usize) -> BTreeSet<Vec<u8>> {
+    listed_by(store, filter(prefix), limit).await
+}
+
+async fn listed_by(store: &PostgresStore, filter: KeyFilter, limit: usize) -> BTreeSet<Vec<u8>> {
     let options = ListOptions {
         last_partition: PartitionId::MAX,
         limit,
         bytes_max: 1 << 20,
         now: UnixMillis(0),
-        filter: filter(prefix),
+        filter,
     };
     let (mut keys, mut next) = (BTreeSet::new(), Some(RowId::start_of(PartitionId::MIN)));
     while let Some(from) = next {
@@ -56,11 +60,13 @@ async fn a_large_table_gets_an_index_that_finds_rare_prefixes_and_is_scrubbed() 
     for (name, sql, arguments) in [
         ("has_more", prefixes::has_more(), "0, 'r', 9"),
         ("list", list::list_by(Access::Index), "0, '', 1023, 9, 0, NULL, 'r', 1"),
+        ("pages", list::list_by(Access::PageIndex), "0, '', 1023, 9, 16388, NULL, NULL, 1"),
     ] {
         reader.batch_execute(&format!("PREPARE {name} AS {sql}")).await.unwrap();
         let plan = reader.query(&format!("EXPLAIN EXECUTE {name} ({arguments})"), &[]).await.unwrap();
         let plan: String = plan.iter().map(|line| line.get::<_, &str>(0).to_owned() + "\n").collect();
-        assert!(plan.contains("Index Scan using entry_prefix"), "{plan}");
+        let index = if name == "pages" { "entry_page" } else { "entry_prefix" };
+        assert!(plan.contains(&format!("Index Scan using {index}")), "{plan}");
     }
     drop(reader);
 
@@ -73,6 +79,15 @@ async fn a_large_table_gets_an_index_that_finds_rare_prefixes_and_is_scrubbed() 
     until("the row is in the table", async || count(&admin, "entry").await == 12_010).await;
     admin.execute(takes_rows, &[&true]).await.unwrap();
     assert!(matches!(prefixes::check(&session, partition).await, Err(StoreError::Broken(_))));
+
+    let pages = KeyFilter { database: Database::PAGES, ..KeyFilter::default() };
+    for (names, access) in [(0..50, Some(Access::PageIndex)), (50..4_100, None)] {
+        let page = |n| Row { key: Key::new(Database::PAGES, format!("page:{n}")).unwrap(), ..row("", 1, "v") };
+        assert!(matches!(store.commit(batch(names.clone().map(page))).await, CommitOutcome::Committed { .. }));
+        until("the pages are in the table", async || count(&admin, "entry").await == 12_010 + names.end).await;
+        assert_eq!(prefixes::access(&session, &pages).await, Ok(access));
+        assert_eq!(listed_by(&store, pages.clone(), 40).await.len() as i64, names.end);
+    }
 
     drop(session);
     let store = PostgresStore { wants_prefix_index: false, ..store };
