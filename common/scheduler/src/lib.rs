@@ -102,7 +102,7 @@ impl Scheduler {
         if now >= *interval_end {
             *interval_end = now + INTERVAL;
             let [all, late, slow] = [answered, late, slow].map(|count| count.swap(0, Ordering::Relaxed));
-            core.share.end_interval(Answers { all, late, slow }, now);
+            core.end_interval(Answers { all, late, slow }, now);
             target_us.store(core.share.target().as_micros() as u64, Ordering::Relaxed);
         }
         event(core, now)

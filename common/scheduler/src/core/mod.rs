@@ -22,6 +22,8 @@ use crate::job::Job;
 pub(crate) const INTERVAL: Duration = Duration::from_millis(100);
 /// The largest share, and the window of a job that is as urgent as can be.
 const WINDOW_MAX: f64 = 16.0;
+/// The urgency from which a job delays commands even at the smallest share. It doubles the usual floor.
+const NOTICEABLE_URGENCY: f64 = 0.2;
 /// A job that had to wait counts as waiting for this long, so that its status does not flicker with each step.
 const WAIT_SHOWN_FOR: Duration = Duration::from_secs(1);
 
@@ -60,6 +62,11 @@ pub(crate) struct Core {
 }
 
 impl Core {
+    pub(crate) fn end_interval(&mut self, answers: Answers, now: Duration) {
+        let is_overruled = self.accounts.iter().any(|it| it.backlogs.urgency(now) >= NOTICEABLE_URGENCY);
+        self.share.end_interval(answers, is_overruled, now);
+    }
+
     /// Returns the job's window, which is above zero, or `None` if nothing limits the job.
     pub(crate) fn window(&self, job: Job, now: Duration) -> Option<f64> {
         let (share, urgency) = (self.share.get(now)?, self.accounts[job as usize].backlogs.urgency(now));

@@ -89,7 +89,14 @@ impl Share {
         self.is_wanted = true;
     }
 
-    pub(crate) fn end_interval(&mut self, Answers { all, late, slow }: Answers, now: Duration) {
+    /// Adjusts the share and the target. `is_overruled` says that an urgent job runs whatever the share is, so that late
+    /// commands do not show what the cluster's own delay is.
+    pub(super) fn end_interval(
+        &mut self,
+        Answers { all, late, slow }: Answers,
+        is_overruled: bool,
+        now: Duration,
+    ) {
         if all > 0 {
             (self.set_at, self.is_sparse) = (Some(now), late == 0 && all < LATE_ONE_IN);
         } else if !self.is_sparse {
@@ -98,7 +105,7 @@ impl Share {
         let (value, is_wanted) = (self.value, std::mem::take(&mut self.is_wanted));
         if late * LATE_ONE_IN > all {
             self.value = SHARE_MIN.max(value * SHRINKING);
-            self.futile += u32::from(self.value == SHARE_MIN);
+            self.futile += u32::from(self.value == SHARE_MIN && !is_overruled);
             if self.futile == PATIENCE {
                 (self.target, self.futile) = (TARGET_MAX.min(self.target.mul_f64(TARGET_RISE)), 0);
             }
@@ -106,7 +113,11 @@ impl Share {
         }
         let goal = if is_wanted { WINDOW_MAX } else { SHARE_AT_REST };
         self.value = goal.clamp(value / GROWTH, value * GROWTH);
-        let decay = if slow * LATE_ONE_IN < all { TARGET_FALL } else { TARGET_DECAY };
+        let decay = match slow * LATE_ONE_IN < all {
+            true => TARGET_FALL,
+            false if is_overruled => 1.0,
+            false => TARGET_DECAY,
+        };
         self.target = TARGET_MIN.max(self.target.mul_f64(decay));
         if self.value >= SHARE_AT_REST {
             self.futile = 0;

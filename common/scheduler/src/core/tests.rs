@@ -24,7 +24,7 @@ fn simulate(jobs: &[Job], urgency: f64, delay: impl Fn(u32, Duration) -> Duratio
         answers.late += u64::from(delay > target);
         answers.slow += u64::from(delay > target / 2);
         if tick % 100 == 0 {
-            core.share.end_interval(std::mem::take(&mut answers), now);
+            core.end_interval(std::mem::take(&mut answers), now);
             jobs.iter().for_each(|job| core.report(*job, 0, Backlog::urgent(urgency), now));
         }
         for (job, began) in running.extract_if(.., |(_, began): &mut (Job, Duration)| now >= *began + 10 * MS)
@@ -86,12 +86,20 @@ fn delay_that_the_jobs_do_not_cause_does_not_keep_them_at_their_floor() {
 }
 
 #[test]
+fn delay_that_an_urgent_job_causes_does_not_let_it_take_still_more() {
+    let outcome = simulate(&[Job::Copy], 0.2, |steps, _| 20 * MS + steps * 3 * MS);
+    assert!(outcome.windows[0] < 1.1, "{:?}", outcome.windows);
+}
+
+#[test]
 fn the_target_is_back_within_seconds_after_an_outage() {
     let mut share = Share::default();
     let usual = share.target();
-    (0..600).for_each(|nth| share.end_interval(Answers { all: 50, late: 50, slow: 50 }, nth * INTERVAL));
+    (0..600)
+        .for_each(|nth| share.end_interval(Answers { all: 50, late: 50, slow: 50 }, false, nth * INTERVAL));
     assert!(share.target() > usual);
-    (600..630).for_each(|nth| share.end_interval(Answers { all: 50, late: 0, slow: 0 }, nth * INTERVAL));
+    (600..630)
+        .for_each(|nth| share.end_interval(Answers { all: 50, late: 0, slow: 0 }, false, nth * INTERVAL));
     assert_eq!(share.target(), usual);
 }
 
@@ -103,6 +111,7 @@ fn the_share_grows_between_rare_commands_but_not_while_many_are_stuck() {
             share.want_more();
             share.end_interval(
                 Answers { all: if nth % 30 == 0 { all } else { 0 }, ..Answers::default() },
+                false,
                 nth * INTERVAL,
             );
         }
