@@ -41,9 +41,12 @@ async fn a_large_table_gets_an_index_that_finds_rare_prefixes_and_is_scrubbed() 
     let named =
         |name: &[u8]| Row { key: Key::new(Database::ZERO, name.to_vec()).unwrap(), ..row("", 1, "v") };
     let rows = (0..12_000).map(|n| row(&format!("common:{n}"), 1, "v")).chain(rare.map(named));
+    // A listing of pages must not have to pass over these.
+    let elsewhere = |row: Row| Row { key: row.key.clone().within(Database::new(1).unwrap()), ..row };
+    let rows = rows.chain((0..1_000).map(|n| elsewhere(row(&format!("other:{n}"), 1, "v"))));
     assert!(matches!(store.commit(batch(rows)).await, CommitOutcome::Committed { .. }));
     put(&store, Row { content: Content::Tombstone, ..row("r:deleted", 1, "") }).await;
-    until("the rows are in the table", async || count(&admin, "entry").await == 12_009).await;
+    until("the rows are in the table", async || count(&admin, "entry").await == 13_009).await;
     admin.batch_execute("ANALYZE tercet.entry").await.unwrap();
     let finds_rare_keys_by = async |store: &PostgresStore, way| {
         let access = async |prefix: &[u8]| prefixes::access(&store.session().unwrap(), &filter(prefix)).await;
@@ -76,15 +79,20 @@ async fn a_large_table_gets_an_index_that_finds_rare_prefixes_and_is_scrubbed() 
     let takes_rows = "UPDATE pg_index SET indisready = $1 WHERE indexrelid = 'tercet.entry_prefix'::regclass";
     admin.execute(takes_rows, &[&false]).await.unwrap();
     put(&store, lost).await;
-    until("the row is in the table", async || count(&admin, "entry").await == 12_010).await;
+    until("the row is in the table", async || count(&admin, "entry").await == 13_010).await;
     admin.execute(takes_rows, &[&true]).await.unwrap();
     assert!(matches!(prefixes::check(&session, partition).await, Err(StoreError::Broken(_))));
 
     let pages = KeyFilter { database: Database::PAGES, ..KeyFilter::default() };
     for (names, access) in [(0..50, Some(Access::PageIndex)), (50..4_100, None)] {
-        let page = |n| Row { key: Key::new(Database::PAGES, format!("page:{n}")).unwrap(), ..row("", 1, "v") };
-        assert!(matches!(store.commit(batch(names.clone().map(page))).await, CommitOutcome::Committed { .. }));
-        until("the pages are in the table", async || count(&admin, "entry").await == 12_010 + names.end).await;
+        let page =
+            |n| Row { key: Key::new(Database::PAGES, format!("page:{n}")).unwrap(), ..row("", 1, "v") };
+        assert!(matches!(
+            store.commit(batch(names.clone().map(page))).await,
+            CommitOutcome::Committed { .. }
+        ));
+        until("the pages are in the table", async || count(&admin, "entry").await == 13_010 + names.end)
+            .await;
         assert_eq!(prefixes::access(&session, &pages).await, Ok(access));
         assert_eq!(listed_by(&store, pages.clone(), 40).await.len() as i64, names.end);
     }
