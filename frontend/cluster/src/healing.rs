@@ -79,7 +79,7 @@ pub struct Healing {
 
 impl Cluster {
     /// Tells the scheduler what a job has left to do in this shard.
-    fn report(&self, job: Job, backlog: Backlog) {
+    pub(crate) fn report(&self, job: Job, backlog: Backlog) {
         self.hub.scheduler().report(job, self.partitions.first.get(), backlog);
     }
 

@@ -16,7 +16,7 @@ use tercet_common::{Content, Database, Key, KeyFilter, PartitionId, RowId, UnixM
 use tercet_coordinator::with_pages;
 use tercet_core::Core;
 use tercet_core::op::OpError;
-use tercet_scheduler::Job;
+use tercet_scheduler::{Backlog, Job};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
@@ -108,6 +108,8 @@ impl Cluster {
         let filter = KeyFilter { database: Database::PAGES, ..KeyFilter::default() };
         let (mut from, mut listed, mut seen) = (RowId::start_of(first), Listed::new(), 0);
         loop {
+            let is_urgent = self.hub.size_limit().are_disks_short.load(Ordering::Relaxed);
+            self.report(Job::PageSearch, Backlog::urgent(is_urgent.into()));
             let _step = self.hub.scheduler().step(Job::PageSearch).await;
             let found = list(self, from, LISTED_AT_ONCE, &filter, UnixMillis::now()).await;
             let Some(found) = self.hub.background().note("looking for unused pages", found) else {

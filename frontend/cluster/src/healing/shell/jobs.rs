@@ -39,6 +39,8 @@ pub(super) fn report<'a>(
         let (is_in_the_way, running) = (own.clone().any(|task| schedule.is_in_the_way(task)), own.count());
         let left = running + kinds.map(|kind| waiting.of(kind)).sum::<usize>();
         let urgency = match job {
+            // Work that cannot run must not count as the cause of the clients' delay.
+            _ if lacks_worker && running == 0 => 0.0,
             Job::Copy if lacks_worker => MISSING_REPLICA_URGENCY,
             Job::Repair if waiting.damaged > 0 => MISSING_REPLICA_URGENCY,
             Job::Repair if !lacks_worker => {
