@@ -13,7 +13,7 @@ use tercet_coordinator::databases::numbering::Layout;
 use tercet_session::rdb_writer::Writer;
 
 use super::layout::selected_as;
-use super::log::Amendment;
+use super::log::{Amendment, Edits};
 use super::merge::Walk;
 use super::report::Doubt;
 use super::survivors::Survivors;
@@ -44,7 +44,7 @@ pub(super) struct Doubtful {
     partitions: BTreeSet<PartitionId>,
     logged: Vec<Dropped>,
     /// The [replayed keys](Amendment::replayed) of all logs.
-    replayed: BTreeMap<Key, Option<Vec<u8>>>,
+    replayed: BTreeMap<Key, Option<Edits>>,
     /// The new cluster's layout, which gives each key the number of its database in the files.
     pub(super) layout: Layout,
 }
@@ -128,13 +128,17 @@ impl Files<'_> {
         let flush = self.survivors.flush(copies.id.partition);
         let versions = copies.versions().into_iter();
         for row in versions.take_while(|row| row.content != Content::Tombstone && !row.is_flushed_by(flush)) {
-            let edits = match self.doubtful.replayed.get(&row.key) {
+            let mut dropped = Dropped::whole(Doubt::TakenAsDeleted, row.key.clone(), row.content.clone());
+            match self.doubtful.replayed.get(&row.key) {
                 // The log has a later value or a deletion, which an import must not undo.
                 Some(None) => break,
-                edits => edits.cloned().flatten().unwrap_or_default(),
-            };
-            let stored = Dropped::whole(Doubt::TakenAsDeleted, row.key.clone(), row.content.clone());
-            if self.add(&Dropped { edits, ..stored }).await? {
+                Some(Some(edits)) => {
+                    dropped.content = row.content.expiring(edits.expires_at);
+                    dropped.edits.clone_from(&edits.bytes);
+                }
+                None => {}
+            }
+            if self.add(&dropped).await? {
                 break;
             }
         }

@@ -8,7 +8,7 @@ mod earlier;
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
-use tercet_common::{Ballot, Content, Database, Key, RingConfig, Row};
+use tercet_common::{Ballot, Content, Database, Key, RingConfig, Row, UnixMillis};
 use tercet_core::transactions::names::{Names, exit_marker};
 use tercet_core::transactions::record::{self, Head, Position, Record, Redo, Slot, Stored};
 use tercet_proto::v1;
@@ -38,11 +38,18 @@ pub(super) struct Amendment {
     /// incomplete log or a write from an earlier log overwrites.
     pub(super) dropped: Vec<Dropped>,
     /// The keys that the replay will write, each with its edits unless the log has its whole value.
-    pub(super) replayed: BTreeMap<Key, Option<Vec<u8>>>,
+    pub(super) replayed: BTreeMap<Key, Option<Edits>>,
     /// The clients' stored databases in which the replay will write.
     pub(super) replayed_databases: BTreeSet<Database>,
     /// The keys beside the log that the replay will write, such as the numbering of the databases.
     pub(super) replayed_metadata: BTreeMap<Key, Logged>,
+}
+
+/// All logged edits of a key, and the expiry that it has after them.
+#[derive(Clone)]
+pub(super) struct Edits {
+    pub(super) bytes: Vec<u8>,
+    pub(super) expires_at: Option<UnixMillis>,
 }
 
 /// The content that the transaction log has for a key, and the exit marker that would keep it from being replayed.
@@ -373,7 +380,13 @@ impl<'a> Log<'a> {
             self.amendment.dropped.push(Dropped::whole(Doubt::LogIncomplete, key.clone(), stored));
         }
         let (base, edits) = result.map(|result| (result.content, result.edits)).unzip();
-        self.amendment.replayed.insert(key.clone(), edits.filter(|_| has_only_edits));
+        let edits = match steps.last() {
+            Some((_, Redo::Edit { expires_at, .. })) if has_only_edits => {
+                edits.map(|bytes| Edits { bytes, expires_at: *expires_at })
+            }
+            _ => None,
+        };
+        self.amendment.replayed.insert(key.clone(), edits);
         if !key.database().is_hidden() {
             self.amendment.replayed_databases.insert(key.database());
         } else if let Some(content) = base.filter(|_| key.database() == Database::TRANSACTIONS) {

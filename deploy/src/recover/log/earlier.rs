@@ -151,10 +151,13 @@ impl Log<'_> {
             return Ok(());
         }
         // The log that stays may go on with edits, which an import of the saved value must not undo.
-        let later_edits = self.amendment.replayed.get(key).cloned().flatten().unwrap_or_default();
-        if let Some(result) = result.as_mut().filter(|_| !later_edits.is_empty()) {
+        let later = self.amendment.replayed.get(key).cloned().flatten();
+        let (later_edits, later_expiry) = later.map(|later| (later.bytes, later.expires_at)).unzip();
+        let later_edits = later_edits.unwrap_or_default();
+        if let Some((result, expires_at)) = result.as_mut().zip(later_expiry) {
             let edits = [&result.edits[..], &later_edits[..]].concat();
             if survivors.is_readable(key, &result.content, &edits).await? {
+                result.content = result.content.expiring(expires_at);
                 result.edits = edits;
             }
         }

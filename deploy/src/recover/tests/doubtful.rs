@@ -302,6 +302,28 @@ fn expire(name: &str) -> v1::RedoStep {
 }
 
 #[tokio::test]
+async fn a_key_that_is_taken_as_deleted_is_saved_with_its_logged_expiry() {
+    let mut rig = Rig::new(3).await;
+    rig.put(&[0, 1], key("{t}k"), 1, text("v")).await;
+    rig.put_head(ALL, 0).await;
+    rig.put_batch(ALL, 0, vec![expire("{t}k")]).await;
+    rig.put(ALL, key("{t}latest"), 6, text("v")).await;
+    rig.collect(&[2], "t", 5).await;
+    let saved = recover_and_read(&mut rig).await;
+    let [only] = &saved[&Doubt::TakenAsDeleted][..] else { panic!("{saved:?}") };
+    assert_eq!((only.value.string(), only.expires_at.is_some()), (Some("v".into()), true));
+}
+
+#[tokio::test]
+async fn a_write_in_an_earlier_log_is_saved_with_its_expiry_from_the_newest_log() {
+    let mut rig = trimmed_at_a_later_disk().await.only(&[0, 2]);
+    put_in_second_segment(&rig, 2, 0, vec![expire("missed")]).await;
+    let saved = recover_and_read(&mut rig).await;
+    let [_, missed, old] = &saved[&Doubt::OnlyInEarlierLog][..] else { panic!("{saved:?}") };
+    assert_eq!((missed.expires_at.is_some(), old.expires_at), (true, None));
+}
+
+#[tokio::test]
 async fn a_lost_value_in_the_newest_log_does_not_displace_an_earlier_write() {
     let mut rig = trimmed_at_a_later_disk().await;
     put_in_second_segment(&rig, 2, 0, vec![step("missed", Action::OverflowRow("lost".into()))]).await;
