@@ -45,6 +45,8 @@ pub(super) struct Doubtful {
     logged: Vec<Dropped>,
     /// The [replayed keys](Amendment::replayed) of all logs.
     replayed: BTreeMap<Key, Option<Edits>>,
+    /// The replayed keys whose log [is incomplete](Amendment::is_incomplete).
+    may_be_set_back: BTreeSet<Key>,
     /// The new cluster's layout, which gives each key the number of its database in the files.
     pub(super) layout: Layout,
 }
@@ -66,8 +68,10 @@ impl Doubtful {
     pub(super) fn of(logs: &[Amendment]) -> Self {
         let is_value = |it: &&Dropped| !it.key.database().is_hidden() && it.content != Content::Tombstone;
         let logged = logs.iter().flat_map(|log| &log.dropped).filter(is_value).cloned().collect();
+        let incomplete = logs.iter().filter(|log| log.is_incomplete);
         Self {
             logged,
+            may_be_set_back: incomplete.flat_map(|log| log.replayed.keys().cloned()).collect(),
             replayed: logs.iter().flat_map(|log| log.replayed.clone()).collect(),
             ..Self::default()
         }
@@ -130,6 +134,10 @@ impl Files<'_> {
         for row in versions.take_while(|row| row.content != Content::Tombstone && !row.is_flushed_by(flush)) {
             let mut dropped = Dropped::whole(Doubt::TakenAsDeleted, row.key.clone(), row.content.clone());
             match self.doubtful.replayed.get(&row.key) {
+                // This version may stem from a batch that the log has lost.
+                Some(None) if self.doubtful.may_be_set_back.contains(&row.key) => {
+                    dropped.doubt = Doubt::LogIncomplete;
+                }
                 // The log has a later value or a deletion, which an import must not undo.
                 Some(None) => break,
                 Some(Some(edits)) => {

@@ -34,6 +34,8 @@ pub(super) struct Amendment {
     pub(super) names: Names,
     pub(super) rows: Vec<Row>,
     pub(super) doubts: Vec<(Doubt, Key)>,
+    /// Whether the log may have lost acknowledged batches, so that its steps may be older than the stored versions.
+    pub(super) is_incomplete: bool,
     /// The values that are lost with a doubt: those of steps that are not replayed, and those that the replay of an
     /// incomplete log or a write from an earlier log overwrites.
     pub(super) dropped: Vec<Dropped>,
@@ -116,7 +118,7 @@ async fn amend(survivors: &Survivors, names: Names) -> anyhow::Result<Amendment>
     let mut log = Log::new(survivors, names);
     let (steps, cut_off) = log.seal().await?;
     let is_later = survivors.later_than(names.partition());
-    log.is_incomplete = !survivors.is_current(names.partition())
+    log.amendment.is_incomplete = !survivors.is_current(names.partition())
         || log.amendment.doubts.iter().any(|(doubt, _)| *doubt == Doubt::LogIncomplete);
     for keys in Vec::from_iter(steps.keys().cloned()).chunks(KEYS_AT_ONCE) {
         let markers = Copies::read(&survivors.disks, &Vec::from_iter(keys.iter().map(exit_marker))).await?;
@@ -167,8 +169,6 @@ struct Log<'a> {
     /// The indexes of the disks from which the log is read, or `None` for all.
     only: Option<&'a [usize]>,
     amendment: Amendment,
-    /// Whether the log may have lost acknowledged batches, so that its steps may be older than the stored versions.
-    is_incomplete: bool,
     /// Whether the log was applied long ago, because it is a leftover or from before the last resharding.
     is_obsolete: bool,
 }
@@ -176,7 +176,7 @@ struct Log<'a> {
 impl<'a> Log<'a> {
     fn new(survivors: &'a Survivors, names: Names) -> Self {
         let amendment = Amendment { names, ..Amendment::default() };
-        Self { survivors, names, only: None, amendment, is_incomplete: false, is_obsolete: false }
+        Self { survivors, names, only: None, amendment, is_obsolete: false }
     }
 
     /// Chooses the version of one of the log's own keys, among the disks from which the log is read.
@@ -376,7 +376,7 @@ impl<'a> Log<'a> {
             self.amendment.dropped.extend(result.filter(|_| has_moved_on && !has_only_edits));
             return Ok(());
         }
-        if self.is_incomplete && !is_applied {
+        if self.amendment.is_incomplete && !is_applied {
             self.amendment.dropped.push(Dropped::whole(Doubt::LogIncomplete, key.clone(), stored));
         }
         let (base, edits) = result.map(|result| (result.content, result.edits)).unzip();

@@ -173,7 +173,7 @@ impl Log<'_> {
             && survivors.is_readable(key, value, &later_edits).await?
         {
             // The earlier log may have lost a later batch. The replay of an incomplete log saves the value itself.
-            if !(self.is_incomplete && self.amendment.replayed.contains_key(key)) {
+            if !(self.amendment.is_incomplete && self.amendment.replayed.contains_key(key)) {
                 self.amendment.dropped.push(Dropped::whole(Doubt::LogIncomplete, key.clone(), content));
             }
             self.amendment.rows.push(survivors.new_row(key.clone(), value.clone()));

@@ -122,6 +122,21 @@ async fn the_values_on_both_sides_of_a_gap_in_the_log_are_saved() {
 }
 
 #[tokio::test]
+async fn a_value_that_an_incomplete_log_overwrites_is_saved_although_it_is_taken_as_deleted() {
+    for logged in [set("{t}k"), step("{t}k", Action::Delete(true))] {
+        let mut rig = Rig::new(3).await;
+        rig.put_head(ALL, 3).await;
+        rig.put_batch(ALL, 0, vec![logged]).await;
+        rig.put(&[0, 1], key("{t}k"), 4, text("maybe newer")).await;
+        rig.put(ALL, key("{t}latest"), 6, text("v")).await;
+        rig.collect(&[2], "t", 5).await;
+        let saved = recover_and_read(&mut rig).await;
+        assert_eq!(strings(&saved[&Doubt::LogIncomplete]), [(&b"{t}k"[..], "maybe newer".into())]);
+        assert!(!saved.contains_key(&Doubt::TakenAsDeleted));
+    }
+}
+
+#[tokio::test]
 async fn a_batch_of_the_log_that_is_taken_as_deleted_is_saved() {
     let mut rig = Rig::new(3).await;
     rig.put_head(ALL, 0).await;
