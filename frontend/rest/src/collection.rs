@@ -11,13 +11,17 @@
 //!
 //! Bytes that are not UTF-8 are written as [`Text`] says.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use serde::ser::{Error, Serialize, SerializeMap, SerializeSeq, Serializer};
 use serde_json::value::RawValue;
 use tercet_commands::double;
+use tercet_common::memory::Headroom;
 use tercet_common::value::{StreamEntry, StreamId};
 use tercet_common::{Content, Row, UnixMillis, Value};
-use tercet_coordinator::api::{OpError, data_of};
+use tercet_coordinator::api::{OpError, check_loadable, data_of};
+use tercet_coordinator::with_pages_within;
 
 use super::json::{Text, as_text};
 
@@ -32,6 +36,20 @@ pub(super) fn shown(row: &Row, now: UnixMillis) -> Result<Bytes, OpError> {
         None | Some(Value::String(_) | Value::Rope(_)) => data_of(row),
         Some(value) => serde_json::to_vec(&Json(&value, now)).map_or_else(|_| data_of(row), Bytes::from),
     })
+}
+
+/// Renders a row like [`shown`], and fetches its pages if it has any. Fails if that takes more memory than `headroom`
+/// allows.
+pub(super) async fn fetch_shown(
+    row: Arc<Row>,
+    now: UnixMillis,
+    headroom: &Headroom,
+) -> Result<Bytes, OpError> {
+    if !row.content.is_paged() {
+        return shown(&row, now);
+    }
+    check_loadable(row.content.data_len())?;
+    with_pages_within(headroom.clone(), move || shown(&row, now)).await?
 }
 
 /// A value to be serialized as JSON, without the hash fields that have expired by the given time.
@@ -98,7 +116,10 @@ impl Entry {
 #[cfg(test)]
 mod tests {
     use tercet_commands::testing::{Store, words};
-    use tercet_common::{Ballot, Key, VectorClock};
+    use tercet_common::pages::{MemorySource, Pager, Source};
+    use tercet_common::value::{Field, Hash, Open};
+    use tercet_common::{Ballot, Incarnation, Key, VectorClock};
+    use tercet_coordinator::Busy;
 
     use super::*;
 
@@ -126,5 +147,46 @@ mod tests {
         ] {
             assert_eq!(after(command), json, "{command}");
         }
+    }
+
+    /// A source of pages that takes the process to its ceiling of memory when it is read.
+    struct Costly {
+        stored: MemorySource,
+        headroom: Headroom,
+    }
+
+    impl Source for Costly {
+        fn read(&self, pages: Vec<Key>) -> Option<Vec<Bytes>> {
+            self.headroom.set_resident(self.headroom.ceiling());
+            self.stored.read(pages)
+        }
+    }
+
+    #[tokio::test]
+    async fn a_collection_in_pages_is_rendered_only_while_memory_is_left() {
+        const FIELDS: usize = 40_000;
+        let (key, now) = (Key::new(Store::DATABASE, "k").unwrap(), UnixMillis(0));
+        let source = Arc::new(Costly { stored: MemorySource::default(), headroom: Headroom::new(64 << 20) });
+        let pager = |nth| Pager::new(Incarnation(nth), 1 << 30, source.clone());
+        let mut hash = Hash::default();
+        for nth in 0..FIELDS {
+            hash.insert(nth.to_string().into(), Field { value: "value".into(), expires_at: None }, now);
+        }
+        let written = Open::made(Value::Hash(hash)).write_pages(&pager(1), &key, |page, bytes| {
+            source.stored.0.lock().insert(page, bytes);
+            true
+        });
+        let (data_type, root) = written.finish().unwrap().root(&key).unwrap();
+        let open = Arc::new(Open::from_root(&pager(2), &key, data_type, &root).unwrap());
+        let content = Content::Open { open, expires_at: None };
+        let row =
+            Arc::new(Row { key, ballot: Ballot::ZERO, clock: VectorClock::new(), content, checksum: None });
+
+        source.headroom.set_resident(0);
+        let refused = fetch_shown(row.clone(), now, &source.headroom).await;
+        assert_eq!(refused.err(), Some(OpError::Busy(Busy::Memory)));
+        let json = fetch_shown(row, now, &Headroom::default()).await.unwrap();
+        let fields: serde_json::Map<String, serde_json::Value> = serde_json::from_slice(&json).unwrap();
+        assert_eq!(fields.len(), FIELDS);
     }
 }
