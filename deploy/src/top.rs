@@ -165,7 +165,8 @@ impl fmt::Display for Frame {
                 rate.protocol.clone(),
                 format!("{:.0}", rate.per_second),
                 format!("{:.0}", rate.errors_per_second),
-                format!("{:.2}", rate.mean_ms),
+                // Calls that are rejected before they run are not timed.
+                status::or_dash((rate.mean_ms > 0.0).then(|| format!("{:.2}", rate.mean_ms))),
             ]);
         }
         table.column_iter_mut().skip(2).for_each(|column| column.set_cell_alignment(CellAlignment::Right));
@@ -199,5 +200,15 @@ mod tests {
         assert_eq!(rates(1, 5), [[20.0, 2.0, 100.0]]);
         assert_eq!(rates(9, 4), [[20.0, 2.0, 100.0]]);
         assert!(rates(5, 5).is_empty());
+    }
+
+    #[test]
+    fn a_command_that_was_only_rejected_has_no_latency() {
+        let labels = r#"protocol="resp",command="get",outcome="error""#;
+        let totals = Totals::parse(&format!("{}{{{labels}}} 7\n", COMMANDS.name));
+        let commands = totals.rates(&Totals::default(), Duration::from_secs(1));
+        let text = Frame { clients: 1, commands, status: ClusterStatus::default() }.to_string();
+        let row = text.lines().rfind(|line| line.contains(" get ")).unwrap();
+        assert!(row.contains('–') && !row.contains("0.00"), "{row}");
     }
 }
