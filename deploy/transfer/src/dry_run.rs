@@ -41,7 +41,7 @@ pub(super) struct Plan {
     pub(super) refusals: Vec<String>,
     /// The source's number of calls of each command that the cluster lacks. `None` for a file.
     pub(super) missing_commands: Option<BTreeMap<String, u64>>,
-    /// The warnings with which the import would begin.
+    /// The warnings with which the import would begin, and one if the cluster's own data leaves too little room.
     pub(super) warnings: Vec<String>,
 }
 
@@ -75,8 +75,26 @@ pub(super) fn plan(mut origin: Origin, cluster: &mut Client, copying: Copying) -
         plan.refuse("the end of the AOF", unfinished);
     }
     let size = plan.bytes + plan.keys * Row::FIXED_WEIGHT as u64;
-    plan.exceeded_limit = cluster.setting("maxmemory").ok().filter(|limit| (1..size).contains(limit));
+    if let Some(limit) = cluster.setting::<u64>("maxmemory").ok().filter(|limit| *limit > 0) {
+        plan.exceeded_limit = (size > limit).then_some(limit);
+        // With a limit, this figure is the size that counts against it.
+        let held =
+            cluster.info("memory").ok().and_then(|info| info.get("used_memory_dataset")?.parse::<u64>().ok());
+        plan.warnings.extend(held.and_then(|held| room_warning(size, held, limit)));
+    }
     Ok(plan)
+}
+
+/// Returns a warning if keys of `size` bytes fit within `limit` alone, but not beside the `held` bytes of the cluster.
+/// That is no failure, because the keys may replace those that the cluster holds.
+fn room_warning(size: u64, held: u64, limit: u64) -> Option<String> {
+    let (shown_held, shown_limit) = (indicatif::HumanBytes(held), indicatif::HumanBytes(limit));
+    ((1..=limit).contains(&size) && size.saturating_add(held) > limit).then(|| {
+        format!(
+            "the cluster already holds {shown_held} of its maxmemory of {shown_limit}: unless the keys replace that \
+             data, some would be refused or evicted"
+        )
+    })
 }
 
 fn missing(mut calls: BTreeMap<String, u64>, cluster: &mut Client) -> anyhow::Result<BTreeMap<String, u64>> {
@@ -201,5 +219,17 @@ impl fmt::Display for Plan {
             ("WARNINGS", self.warnings.len() as u64),
         ];
         super::write_counts(f, &others)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_data_that_the_cluster_holds_counts_against_its_limit() {
+        for (size, held, is_warned) in [(50, 90, true), (50, 50, false), (0, 200, false), (101, 90, false)] {
+            assert_eq!(room_warning(size, held, 100).is_some(), is_warned, "{size} beside {held}");
+        }
     }
 }
