@@ -23,7 +23,7 @@ use super::loader::{Loaded, Loader};
 use super::protection::{self, Copying, Side};
 use super::verify::{Compared, verify, verify_users};
 use super::{VALUE_BYTES_MAX, bytes_bar, follow, key_name};
-use crate::client::{Client, ClusterAt, Server, is_url};
+use crate::client::{Client, ClusterAt, Server, info_fields, is_url};
 
 /// The earliest plausible expiry time, in January 1970. A smaller number is more likely a time to live, or a sign for
 /// "never".
@@ -149,6 +149,7 @@ pub(super) fn preflight(
         theirs.default_for(&ours)?;
     }
     let mut warnings = theirs.losses(&ours, copying, true);
+    warnings.extend(limit_warning(&mut seed, cluster));
     warnings.extend(index_warning(&mut seed));
     // The statistics may be forbidden, which is no reason to fail.
     let calls = source.command_calls().unwrap_or_default();
@@ -156,6 +157,26 @@ pub(super) fn preflight(
         warnings.push(NO_MEMBER_EXPIRIES.to_owned());
     }
     Ok(warnings)
+}
+
+/// Returns a warning if the source has a `maxmemory` and the cluster has none. It asks with INFO, because managed
+/// servers forbid CONFIG. A server that does not tell gives `None`.
+fn limit_warning(source: &mut Client, cluster: &mut Client) -> Option<String> {
+    let memory = |server: &mut Client| {
+        server.ask::<String>(cmd("INFO").arg("memory")).ok().flatten().map(|text| info_fields(&text))
+    };
+    let theirs = memory(source)?;
+    let limit = theirs.get("maxmemory").filter(|limit| limit.as_str() != "0")?;
+    let policy = theirs.get("maxmemory_policy").map_or("noeviction", String::as_str);
+    (memory(cluster)?.get("maxmemory")?.as_str() == "0").then(|| {
+        format!(
+            "the source limits the size of its data, but the cluster does not: to do so, give it the settings \
+             `maxmemory` and `maxmemory-policy`, which are {} and {} at {}",
+            limit.escape_debug(),
+            policy.escape_debug(),
+            source.address()
+        )
+    })
 }
 
 /// Fails for a source that is no file and looks like a server's address without `redis://`.

@@ -87,6 +87,20 @@ fn a_password_is_missed_even_if_the_source_hides_its_users() {
 }
 
 #[test]
+fn a_limit_on_the_size_of_the_data_is_missed_until_the_cluster_has_one() {
+    let Some(redis) = Node::redis(&["--maxmemory", "100000000", "--maxmemory-policy", "allkeys-lru"]) else {
+        return;
+    };
+    let mut target = Node::tercet();
+    target.run("CONFIG SET requirepass other");
+    let mut cluster = client("other", &target);
+    let warnings = preflight(&mut whole(&redis), &mut cluster, Copying::NoUsers).unwrap();
+    assert!(matches!(&warnings[..], [only] if only.contains("100000000 and allkeys-lru")), "{warnings:?}");
+    cluster.call::<()>(cmd("CONFIG").arg(("SET", "maxmemory", "1gb"))).unwrap();
+    assert_eq!(preflight(&mut whole(&redis), &mut cluster, Copying::NoUsers).unwrap(), [""; 0]);
+}
+
+#[test]
 fn a_restore_says_that_the_password_does_not_come_along() {
     let (dir, mut source, mut target) = (tempdir().unwrap(), Node::tercet(), Node::tercet());
     source.run("CONFIG SET requirepass secret");
