@@ -66,6 +66,14 @@ fn is_number(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
+/// Whether a parameter's name, in lower case and without punctuation, seems meant to choose a database.
+fn is_about_database(name: &str) -> bool {
+    matches!(name, "select" | "index")
+        || name.starts_with("db")
+        || name.ends_with("db")
+        || name.contains("database")
+}
+
 impl Stated {
     /// Takes a URL, `host:port`, or the path of a socket that begins with `/` or `./`.
     pub(super) fn parse(text: &str) -> anyhow::Result<Self> {
@@ -190,6 +198,9 @@ impl Stated {
                 bail!(
                     "the URL's parameter {name} cannot be heeded: name the server before the ?, and remove it"
                 )
+            }
+            _ if !value.is_empty() && is_number(value) && is_about_database(&plain) => {
+                bail!("the URL's parameter {name} cannot be heeded: name a database with ?db=NUMBER instead")
             }
             // A name without a value may be the end of a password that has an &.
             _ => self.unused.push(if value.is_empty() {
@@ -319,6 +330,9 @@ mod tests {
             ("redis://:secret@kv?db=", "must be a number"),
             ("redis://:secret@kv/x", "must be a database number"),
             ("redis://:secret@kv/0/cache", "must be a database number"),
+            ("redis://:secret@kv?defaultDatabase=2", "?db=NUMBER"),
+            ("redis://:secret@kv?db_number=2", "?db=NUMBER"),
+            ("redis://:secret@kv?select=2", "?db=NUMBER"),
             ("redis://:secret@kv?keyPrefix=app:", "keyPrefix cannot be heeded"),
             ("redis://:secret@kv?match=a*", "match cannot be heeded"),
             ("redis://:secret@kv?ttl=60", "ttl cannot be heeded"),
