@@ -203,6 +203,8 @@ fn check_arguments(target: &Uri) -> Result<(), Problem> {
         let advice = match &name.to_ascii_lowercase()[..] {
             b"db" if is_copy => continue,
             b"db" | b"database" => SELECT_ADVICE,
+            // Other guesses, such as `namespace`, may well be the fields of a hash.
+            b"dbindex" | b"db_index" | b"dbnum" | b"db_num" | b"dbnumber" | b"db_number" => SELECT_ADVICE,
             b"ttl" => EXPIRE_ADVICE,
             _ => continue,
         };

@@ -92,6 +92,8 @@ async fn refused_headers_bodies_and_arguments_leave_the_data_alone() {
         ("DELETE /api/kv/k", "a=b&database=1", "database"),
         ("PUT /v1/sets/s/members/m", r#"{"ttl":60}"#, "ttl"),
         ("GET /del/k?db=1", "", "db"),
+        ("GET /del/k?dbIndex=1", "", "dbIndex"),
+        ("GET /del/k?db_number=1", "", "db_number"),
         ("POST /rpush/l?TTL=60", "item", "TTL"),
     ] {
         let answer = gateway.send(request(line), body).await;
