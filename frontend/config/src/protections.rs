@@ -16,6 +16,7 @@ impl Config {
             ("cluster-tls-cert", self.cluster_tls.is_some()),
         ];
         let retention = self.archive_retention;
+        let if_lowered = |limit: usize, default: usize| (limit < default).then(|| limit.to_string());
         let values = [
             ("archive", self.archive.as_ref().map(ToString::to_string)),
             (
@@ -24,10 +25,9 @@ impl Config {
             ),
             ("snapshot-dir", self.snapshot_dir.as_ref().map(|dir| dir.display().to_string())),
             ("maxmemory", (self.dataset_bytes_max > 0).then(|| self.dataset_bytes_max.to_string())),
-            (
-                "value-bytes-max",
-                (self.value_bytes_max < defaults.value_bytes_max).then(|| self.value_bytes_max.to_string()),
-            ),
+            ("value-bytes-max", if_lowered(self.value_bytes_max, defaults.value_bytes_max)),
+            ("collection-len-max", if_lowered(self.collection_len_max, defaults.collection_len_max)),
+            ("collection-bytes-max", if_lowered(self.collection_bytes_max, defaults.collection_bytes_max)),
             ("debug-commands", (self.debug_commands < defaults.debug_commands).then(|| "none".to_owned())),
         ];
         let switches = switches.into_iter().filter(|(_, is_on)| *is_on).map(|(name, _)| (name, None));
@@ -52,6 +52,8 @@ mod tests {
             ("snapshot-dir", "/saves"),
             ("maxmemory", "1GiB"),
             ("value-bytes-max", "1MiB"),
+            ("collection-len-max", "1000"),
+            ("collection-bytes-max", "1GiB"),
             ("debug-commands", "none"),
         ] {
             config.set(key, text).unwrap();

@@ -91,6 +91,8 @@ impl Loss<'_> {
             "snapshot-dir" => "SAVE and BGSAVE write no file",
             "maxmemory" => "the size of the data has no limit",
             "value-bytes-max" => "larger values are accepted",
+            "collection-len-max" => "collections may have more elements",
+            "collection-bytes-max" => "larger collections are accepted",
             "debug-commands" => "clients may use DEBUG",
             "frontends" => "no standby can replace the frontend",
             // The record was written by a later release.
