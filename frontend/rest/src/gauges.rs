@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 use metrics_exporter_prometheus::formatting::sanitize_label_value;
 use tercet_common::metrics as m;
 use tercet_coordinator::health::Condition;
+use tercet_coordinator::replication::SourceStatus;
 use tercet_hub::activity::ACTIVITY;
 use tercet_hub::channels::Kind;
 
@@ -27,17 +28,20 @@ pub(super) fn collect(app: &App) {
     }
     let replication = app.gateway.replication();
     m::FOLLOWERS.gauge(&[]).set(replication.followers.len() as f64);
-    let slowest = replication.followers.iter().map(|follower| follower.lag_ms).max();
-    for (of, lag_ms) in
-        [("followers", slowest), ("cluster", replication.source.and_then(|source| source.lag_ms))]
-    {
-        m::REPLICATION_LAG.gauge(&[of]).set(lag_ms.unwrap_or(0) as f64 / 1000.0);
-    }
+    let slowest_ms = replication.followers.iter().map(|follower| follower.lag_ms).max().unwrap_or(0);
+    m::REPLICATION_LAG.gauge(&["followers"]).set(slowest_ms as f64 / 1000.0);
+    m::REPLICATION_LAG.gauge(&["cluster"]).set(own_lag_seconds(replication.source.as_ref()));
     m::TRACKED_KEYS.gauge(&[]).set(hub.tracking().totals().keys as f64);
     m::DATASET_BYTES.gauge(&[]).set(hub.size_limit().size().unwrap_or(0) as f64);
     m::MAXMEMORY_BYTES.gauge(&[]).set(hub.size_limit().settings().bytes_max as f64);
     m::BLOCKED_CLIENTS.gauge(&[]).set(app.coordinator.waiters().len() as f64);
     m::CHANGE_FEEDS.gauge(&[]).set((FEEDS_MAX - app.feeds.available_permits()) as f64);
+}
+
+/// Returns how far the cluster is behind its source. That is 0 without a source, and NaN until the first copy is
+/// complete.
+fn own_lag_seconds(source: Option<&SourceStatus>) -> f64 {
+    source.map_or(0.0, |source| source.lag_ms.map_or(f64::NAN, |ms| ms as f64 / 1000.0))
 }
 
 /// Renders the metric family `tercet_condition` as text. It bypasses the recorder, which cannot remove the
@@ -65,6 +69,15 @@ pub(super) fn without_other_workers(text: &str, workers: &[&str]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_second_site_without_its_first_copy_has_no_known_lag() {
+        let lag = |lag_ms| {
+            own_lag_seconds(Some(&SourceStatus { identity: String::new(), lag_ms, is_loading: true }))
+        };
+        assert!(lag(None).is_nan());
+        assert_eq!([lag(Some(1_500)), own_lag_seconds(None)], [1.5, 0.0]);
+    }
 
     #[test]
     fn every_series_of_an_unknown_worker_is_left_out() {
