@@ -44,6 +44,13 @@ fn a_switch_of_sites_passes_and_repeats_exactly() {
 }
 
 #[test]
+#[ignore = "slow: runs the whole program under a seed"]
+fn a_backup_ends_and_a_lost_worker_is_replaced_beside_clients_at_full_speed() {
+    let (report, has_passed) = simulate(&["--seed", "1", "--remedy", "replace-under-load"]);
+    assert!(has_passed && report.contains("digest"), "{report}");
+}
+
+#[test]
 #[ignore = "long: takes minutes"]
 fn long_every_mutant_of_second_sites_is_caught() {
     for (mutant, story) in [

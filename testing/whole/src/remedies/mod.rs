@@ -5,6 +5,7 @@ mod data;
 mod disks;
 mod drill;
 mod frontends;
+mod load;
 mod workers;
 
 use std::sync::Arc;
@@ -22,6 +23,7 @@ pub(crate) enum Remedy {
     StartWorkersForFrontends,
     EmptyDatabase,
     NewName,
+    ReplaceUnderLoad,
     StartGoneWorker,
     DrainGoneWorker,
     CorrectAdvertise,
@@ -67,7 +69,8 @@ impl Remedy {
     /// The number of workers with which the drill begins. A fourth one can take over the share of another.
     pub(crate) fn workers(self) -> usize {
         match self {
-            Self::StartGoneWorker
+            Self::ReplaceUnderLoad
+            | Self::StartGoneWorker
             | Self::DrainGoneWorker
             | Self::StopFailingWorker
             | Self::DrainFullWorker
@@ -106,6 +109,7 @@ impl Remedy {
             Self::StartWorkersForFrontends => workers::start_for_frontends(drill).boxed(),
             Self::EmptyDatabase => workers::give_empty_database(drill).boxed(),
             Self::NewName => workers::replace_under_new_name(drill).boxed(),
+            Self::ReplaceUnderLoad => load::back_up_and_replace(drill).boxed(),
             Self::StartGoneWorker => workers::start_gone(drill).boxed(),
             Self::DrainGoneWorker => workers::drain_gone(drill).boxed(),
             Self::CorrectAdvertise => workers::correct_advertise(drill).boxed(),

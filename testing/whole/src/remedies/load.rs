@@ -1,0 +1,109 @@
+//! The drill that shows that background work does not starve: a backup and the replacement of a worker must end while
+//! clients write as fast as they are answered.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::drill::{Drill, FRONTENDS, Outcome, W1};
+use crate::clients::connection::{Connection, Reply};
+use crate::clients::recovery::retry;
+use crate::run::Run;
+use crate::trace::note;
+use crate::world::Action;
+
+/// The time after which a job counts as starved.
+const PATIENCE: Duration = Duration::from_secs(300);
+/// The milliseconds that are added to each access of a disk. Every write then misses the scheduler's first target.
+const DISK_MILLIS: u64 = 10;
+/// The number of keys that no client overwrites. A backup needs several steps for them.
+const KEPT_KEYS: usize = 1_000;
+const KEYS_PER_CLIENT: usize = 64;
+/// The length of each client's pipelines, and of its values. The last client is a bulk one, and the others are interactive.
+const CLIENTS: [(usize, usize); 5] = [(1, 10), (1, 10), (1, 10), (1, 10), (8, 4_000)];
+
+pub(super) async fn back_up_and_replace(drill: &Drill) -> Outcome {
+    let pairs = String::from_iter((0..KEPT_KEYS).map(|n| format!(" kept:{n} v")));
+    drill.insist(&format!("MSET{pairs}")).await?;
+    slow_disks(drill, DISK_MILLIS);
+    let mut clients = JoinSet::new();
+    for client in 0..CLIENTS.len() {
+        clients.spawn(write_without_pause(drill.run.clone(), client));
+    }
+    // The scheduler has seen the clients by the end of this.
+    sleep(Duration::from_secs(1)).await;
+    timeout(PATIENCE, back_up(drill)).await.map_err(|_| "the backup has not ended".to_owned())??;
+    note!("the backup has ended");
+    drill.run.act(W1, Action::Kill);
+    let replaced = retry(Instant::now() + PATIENCE, || drill.await_handover("w1")).await;
+    replaced.map_err(|why| format!("w1 was not replaced: {why}"))?;
+    slow_disks(drill, 0);
+    match clients.try_join_next() {
+        Some(end) => Err(format!("a client has stopped early: {end:?}")),
+        None => Ok(()),
+    }
+}
+
+fn slow_disks(drill: &Drill, millis: u64) {
+    for disk in &drill.run.disks {
+        disk.extra_millis.store(millis, Ordering::Relaxed);
+    }
+}
+
+/// Overwrites the keys of one of the [`CLIENTS`] until it cannot go on, and returns the reason.
+async fn write_without_pause(run: Arc<Run>, client: usize) -> String {
+    let Some(mut connection) = Connection::open(&run, FRONTENDS[client % FRONTENDS.len()]).await else {
+        return "no connection".to_owned();
+    };
+    let (pipeline, value_bytes) = CLIENTS[client];
+    let (value, mut written) = ("x".repeat(value_bytes), 0);
+    loop {
+        let mut commands = Vec::new();
+        for _ in 0..pipeline {
+            commands.push(format!("SET load:{client}:{} {value}", written % KEYS_PER_CLIENT));
+            written += 1;
+        }
+        connection.send(commands.as_slice()).await;
+        for _ in 0..pipeline {
+            let reply = connection.reply().await;
+            if connection.is_closed() || !(reply.is("OK") || reply.is_trouble()) {
+                return format!("{connection} got {reply:?}");
+            }
+        }
+    }
+}
+
+/// Reads a snapshot with the commands of `tercet backup`, and checks that it has all kept keys.
+async fn back_up(drill: &Drill) -> Outcome {
+    let begun = drill.call("SNAPSHOT BEGIN").await;
+    let [Reply::Text(id), _] = items(&begun) else { return Err(format!("SNAPSHOT BEGIN got {begun:?}")) };
+    let mut kept = 0;
+    for number in 0_u64.. {
+        let page = drill.call(&format!("SNAPSHOT READ {id} {number} PARTS")).await;
+        let [is_last, keys, _] = items(&page) else { return Err(format!("page {number} is {page:?}")) };
+        kept += items(keys).iter().filter(|key| is_kept(key)).count();
+        if is_last.is("1") {
+            break;
+        }
+    }
+    if kept != KEPT_KEYS {
+        return Err(format!("the backup has {kept} of {KEPT_KEYS} kept keys"));
+    }
+    drill.command(&format!("SNAPSHOT END {id}")).await
+}
+
+/// Whether this entry of a snapshot's page is that of a kept key.
+fn is_kept(entry: &Reply) -> bool {
+    matches!(items(entry), [_, Reply::Text(name), ..] if name.starts_with("kept:"))
+}
+
+/// Returns the items of an array. Any other reply has none.
+fn items(reply: &Reply) -> &[Reply] {
+    match reply {
+        Reply::Array(items) => items,
+        _ => &[],
+    }
+}
