@@ -540,7 +540,8 @@ impl Cluster {
                     Err(missing) => return Err(missing.into()),
                 }
             } else {
-                filled.push(Arc::unwrap_or_clone(loaded_if_intact(Arc::new(row)).await?));
+                let whole = loaded_if_intact(Arc::new(row), &self.config.memory.headroom).await?;
+                filled.push(Arc::unwrap_or_clone(whole));
             }
         }
         page.rows = filled;

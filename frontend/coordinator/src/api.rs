@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 pub use tercet_common::RowId;
+use tercet_common::memory::Headroom;
 use tercet_common::pools::PoolSizes;
 use tercet_common::{
     Content, DataType, Database, Databases, Key, KeyFilter, ListedKey, PartitionId, Row, UnixMillis,
@@ -496,20 +497,20 @@ pub fn check_loadable(len: usize) -> Result<(), OpError> {
 }
 
 /// Returns the row with its whole value in memory, fetching its pages if it has any. Fails if the value is too large
-/// for [`check_loadable`].
-pub async fn loaded(row: Arc<Row>) -> Result<Arc<Row>, OpError> {
+/// for [`check_loadable`], or takes more memory than `headroom` allows.
+pub async fn loaded(row: Arc<Row>, headroom: &Headroom) -> Result<Arc<Row>, OpError> {
     if !row.content.is_paged() {
         return Ok(row);
     }
     check_loadable(row.content.data_len())?;
-    super::with_pages(move || Arc::new(Row { content: row.content.clone().packed(), ..Row::clone(&row) }))
-        .await
+    let load = move || Arc::new(Row { content: row.content.clone().packed(), ..Row::clone(&row) });
+    super::with_pages_within(headroom.clone(), load).await
 }
 
 /// Returns the row with its whole value in memory, for a listing. Unlike in [`loaded`], a damaged page is no error:
 /// the value then comes without its bytes.
-pub async fn loaded_if_intact(row: Arc<Row>) -> Result<Arc<Row>, OpError> {
-    match (loaded(row.clone()).await, row.content.data_type()) {
+pub async fn loaded_if_intact(row: Arc<Row>, headroom: &Headroom) -> Result<Arc<Row>, OpError> {
+    match (loaded(row.clone(), headroom).await, row.content.data_type()) {
         (Err(OpError::Damaged), Some(data_type)) => {
             // It must not pass for an empty string.
             let data_type = if data_type == DataType::String { DataType::PagedString } else { data_type };

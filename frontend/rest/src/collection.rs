@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_collection_in_pages_is_rendered_only_while_memory_is_left() {
+    async fn a_collection_in_pages_is_loaded_and_rendered_only_while_memory_is_left() {
         const FIELDS: usize = 40_000;
         let (key, now) = (Key::new(Store::DATABASE, "k").unwrap(), UnixMillis(0));
         let source = Arc::new(Costly { stored: MemorySource::default(), headroom: Headroom::new(64 << 20) });
@@ -177,15 +177,20 @@ mod tests {
             true
         });
         let (data_type, root) = written.finish().unwrap().root(&key).unwrap();
-        let open = Arc::new(Open::from_root(&pager(2), &key, data_type, &root).unwrap());
-        let content = Content::Open { open, expires_at: None };
-        let row =
-            Arc::new(Row { key, ballot: Ballot::ZERO, clock: VectorClock::new(), content, checksum: None });
+        // Each pager has to read the pages anew.
+        let row = |nth| {
+            let open = Arc::new(Open::from_root(&pager(nth), &key, data_type, &root).unwrap());
+            let (key, content) = (key.clone(), Content::Open { open, expires_at: None });
+            Arc::new(Row { key, ballot: Ballot::ZERO, clock: VectorClock::new(), content, checksum: None })
+        };
 
         source.headroom.set_resident(0);
-        let refused = fetch_shown(row.clone(), now, &source.headroom).await;
+        let refused = fetch_shown(row(2), now, &source.headroom).await;
         assert_eq!(refused.err(), Some(OpError::Busy(Busy::Memory)));
-        let json = fetch_shown(row, now, &Headroom::default()).await.unwrap();
+        source.headroom.set_resident(0);
+        let refused = tercet_coordinator::loaded(row(4), &source.headroom).await;
+        assert_eq!(refused.err(), Some(OpError::Busy(Busy::Memory)));
+        let json = fetch_shown(row(3), now, &Headroom::default()).await.unwrap();
         let fields: serde_json::Map<String, serde_json::Value> = serde_json::from_slice(&json).unwrap();
         assert_eq!(fields.len(), FIELDS);
     }

@@ -10,6 +10,7 @@ use axum::http::request::Parts;
 use blake3::Hasher;
 use bytes::Bytes;
 use tercet_commands::Reply;
+use tercet_common::memory::Headroom;
 use tercet_common::{Content, Key, Row, UnixMillis};
 use tercet_coordinator::api::data_of;
 use tercet_coordinator::receipts::{CommandId, KEY_REUSED, LIFETIME_MS};
@@ -93,7 +94,8 @@ pub(super) fn digest(content: &[Bytes]) -> u128 {
 /// attempt. `row` is the row that holds the receipt, if that row exists.
 pub(super) async fn reply_in(id: &CommandId, row: Option<Arc<Row>>) -> Result<Option<Reply>, Problem> {
     let entry = match row {
-        Some(row) => rows::entry(Some(&*loaded(row).await?))?,
+        // A request that was applied must get its reply, however little memory is left.
+        Some(row) => rows::entry(Some(&*loaded(row, &Headroom::default()).await?))?,
         None => None,
     };
     Ok(id.find_receipt(entry.as_ref())?)

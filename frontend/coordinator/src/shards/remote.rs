@@ -139,9 +139,10 @@ pub async fn serve_read(shards: Option<Arc<Shards>>, request: ReadRequest) -> Re
     let guard = enter(shards, key.partition()).ok_or_else(|| failed(OpError::OtherShard))?;
     let found = guard.coordinator().read_stored(key, request.whole).await.map_err(failed)?;
     let Some(Found { row, source }) = found else { return Ok(ReadReply::default()) };
+    let headroom = &guard.coordinator().hub().memory().headroom;
     let row = match (request.whole, row.content.data_type()) {
         (false, _) if row.content.data_len() <= request.small_bytes_max as usize => {
-            Arc::unwrap_or_clone(loaded_if_intact(row).await.map_err(failed)?)
+            Arc::unwrap_or_clone(loaded_if_intact(row, headroom).await.map_err(failed)?)
         }
         (false, Some(data_type)) => {
             // Where small values come with their bytes, a large one must not pass for an empty string.
@@ -151,7 +152,7 @@ pub async fn serve_read(shards: Option<Arc<Shards>>, request: ReadRequest) -> Re
                 Content::Value { data_type, data: Default::default(), expires_at: row.content.expires_at() };
             Row { content, ..Row::clone(&row) }
         }
-        _ => Arc::unwrap_or_clone(loaded(row).await.map_err(failed)?),
+        _ => Arc::unwrap_or_clone(loaded(row, headroom).await.map_err(failed)?),
     };
     Ok(ReadReply { row: Some(row.into()), source: source.to_string() })
 }

@@ -116,7 +116,7 @@ impl Coordinator {
                 let mut found = shard.read_stored(key.clone(), false).await?;
                 if let Some(found) = found.as_mut().filter(|found| found.row.content.data_len() <= bytes_max)
                 {
-                    found.row = loaded_if_intact(found.row.clone()).await?;
+                    found.row = loaded_if_intact(found.row.clone(), &shard.hub().memory().headroom).await?;
                 }
                 Ok(found)
             };
