@@ -25,6 +25,10 @@ impl Config {
             ),
             ("snapshot-dir", self.snapshot_dir.as_ref().map(|dir| dir.display().to_string())),
             ("maxmemory", (self.dataset_bytes_max > 0).then(|| self.dataset_bytes_max.to_string())),
+            (
+                "maxmemory-policy",
+                (self.eviction_policy != defaults.eviction_policy).then(|| self.eviction_policy.to_string()),
+            ),
             ("value-bytes-max", if_lowered(self.value_bytes_max, defaults.value_bytes_max)),
             ("collection-len-max", if_lowered(self.collection_len_max, defaults.collection_len_max)),
             ("collection-bytes-max", if_lowered(self.collection_bytes_max, defaults.collection_bytes_max)),
@@ -51,6 +55,7 @@ mod tests {
             ("archive-retention", "30d"),
             ("snapshot-dir", "/saves"),
             ("maxmemory", "1GiB"),
+            ("maxmemory-policy", "allkeys-lru"),
             ("value-bytes-max", "1MiB"),
             ("collection-len-max", "1000"),
             ("collection-bytes-max", "1GiB"),

@@ -90,6 +90,7 @@ impl Loss<'_> {
             "archive-retention" => "the archive deletes its history sooner",
             "snapshot-dir" => "SAVE and BGSAVE write no file",
             "maxmemory" => "the size of the data has no limit",
+            "maxmemory-policy" => "writes are refused at the limit instead of evicting keys",
             "value-bytes-max" => "larger values are accepted",
             "collection-len-max" => "collections may have more elements",
             "collection-bytes-max" => "larger collections are accepted",
