@@ -82,6 +82,13 @@ impl Side {
         Self { needs_login: side.default_user().is_some_and(|user| !user.admits(None)), ..side }
     }
 
+    /// Returns a note if this cluster lets anybody in, for a restore from an archive. An archive has the stored users, but
+    /// cannot tell whether its cluster had the setting `password`.
+    pub(crate) fn note_for_archive(&self) -> Option<String> {
+        let note = "this cluster lets anybody in, and an archive does not say whether its source did. If it had a password";
+        (!self.needs_login).then(|| format!("{note}, {GIVE_PASSWORD}"))
+    }
+
     pub(crate) fn listed(&self, name: &[u8]) -> Option<&Listed> {
         self.users.iter().flatten().find(|user| user.name == name)
     }
@@ -268,6 +275,12 @@ mod tests {
             assert_losses(&side(source), &side(cluster), Copying::Users, expected);
         }
         assert_losses(&side(READER), &side(OPEN), Copying::UsersAndDefault, &[]);
+    }
+
+    #[test]
+    fn a_restore_from_an_archive_into_an_open_cluster_names_the_option_for_a_password() {
+        assert!(side(OPEN).note_for_archive().is_some_and(|note| note.contains("--password-file")));
+        assert_eq!(side(CLOSED).note_for_archive(), None);
     }
 
     #[test]

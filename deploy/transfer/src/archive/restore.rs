@@ -23,6 +23,7 @@ use tercet_session::acl::stored_lines;
 use super::{coverage, moment, open};
 use crate::client::Client;
 use crate::loader::{Loaded, Loader};
+use crate::protection::Side;
 use crate::restore::check_target;
 use crate::{VALUE_BYTES_MAX, bar, bytes_bar, key_name};
 
@@ -114,6 +115,9 @@ pub(crate) fn run(
             (choose(&catalog, asked)?, 0)
         }
     };
+    if let Some(note) = Side::of(&mut client)?.note_for_archive() {
+        eprintln!("note: {note}");
+    }
     eprintln!("restoring {}", timestamp(moment));
     let mut replay = runtime.block_on(replay(&catalog, moment, choice))?;
     let (mut loader, bar) =
