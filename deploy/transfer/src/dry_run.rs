@@ -61,10 +61,12 @@ pub(super) fn plan(mut origin: Origin, cluster: &mut Client, copying: Copying) -
         }
     }
     let takes_writes = cluster.info("replication")?.get("tercet_role").is_none_or(|role| role == "primary");
+    let may_be_refused = !takes_writes || !side.allows_everything();
     let mut rehearsal = Rehearsal {
         plan,
         fit: Fit::of(cluster),
-        may_be_refused: !takes_writes || !side.allows_everything(),
+        may_be_refused,
+        media_types_may_be_refused: may_be_refused,
         cluster: cluster.another(),
         batch: Vec::new(),
     };
@@ -110,6 +112,8 @@ struct Rehearsal {
     cluster: Client,
     /// Whether the cluster has to be asked about each key, because it or its user does not take all writes.
     may_be_refused: bool,
+    /// Whether the cluster has yet to be asked about content types. One answer holds for all of them.
+    media_types_may_be_refused: bool,
     /// The keys that fit, and are not counted yet. All are of one database.
     batch: Vec<Fitting>,
 }
@@ -145,6 +149,11 @@ impl Rehearsal {
                 match obstacle.map_or_else(|| check_library(text), |refusal| Err(refusal.to_string())) {
                     Ok(()) => self.plan.libraries += 1,
                     Err(reason) => self.plan.refuse("a function library", reason),
+                }
+            }
+            Entry::MediaType(_) if std::mem::take(&mut self.media_types_may_be_refused) => {
+                if let Some(refusal) = self.cluster.obstacle(cmd("SNAPSHOT").arg("SETTYPES").arg(""))? {
+                    self.plan.refuse("the content types", refusal);
                 }
             }
             Entry::MediaType(_) => {}

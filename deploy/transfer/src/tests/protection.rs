@@ -138,6 +138,23 @@ fn a_dry_run_names_what_the_users_rights_or_a_broken_library_keep_out() {
 }
 
 #[test]
+fn a_dry_run_names_the_content_types_that_the_user_may_not_store() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, r#"{"key":"k","type":"string","value":"v","content_type":"text/csv"}"#).unwrap();
+    for (rules, is_refused) in [("-keys", false), ("-snapshot", true)] {
+        let mut target = Node::tercet();
+        target.run(&format!("ACL SETUSER loader on >secret ~* &* +@all {rules}"));
+        let (mut client, origin) = (client("loader:secret", &target), || Origin::files(file.path()).unwrap());
+        let plan = plan(origin(), &mut client, Copying::NoUsers).unwrap();
+        assert_eq!(
+            (plan.refused > 0, load(origin(), &mut client).is_err()),
+            (is_refused, is_refused),
+            "{rules}"
+        );
+    }
+}
+
+#[test]
 fn users_keep_their_selectors_and_their_rules_about_missing_commands() {
     let (mut source, mut target) = (Node::tercet(), Node::tercet());
     source.run(r#"ACL SETUSER app on >secret ~a +@all -vadd -@array -@dangerous "(~b) +get)""#);
