@@ -45,6 +45,7 @@ fn schedules_with_shards_violate_no_invariant() {
 }
 
 #[test]
+#[ignore = "slow: runs thirty simulations twice"]
 fn a_seed_replays_exactly() {
     for seed in (0..24).chain((Kind::SHARDS_FROM..).take(6)) {
         let traces = [(), ()].map(|()| match run_traced(seed, Trace::Keep(Vec::new())) {

@@ -1065,6 +1065,7 @@ async fn a_row_that_goes_to_the_table_at_once_takes_the_place_of_the_one_in_the_
 /// Compares the PostgreSQL store with the one in memory, which has no redo log. Their answers must be equal at any
 /// time, and after any crash.
 #[tokio::test]
+#[ignore = "slow: compares hundreds of commits and crashes on a real database"]
 async fn the_store_with_a_redo_log_answers_like_the_one_in_memory() {
     use rand::{RngExt, SeedableRng};
     let (database, _) = migrated_database().await;

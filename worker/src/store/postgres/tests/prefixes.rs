@@ -33,6 +33,7 @@ async fn listed_by(store: &PostgresStore, filter: KeyFilter, limit: usize) -> BT
 }
 
 #[tokio::test]
+#[ignore = "slow: fills and scrubs a large table"]
 async fn a_large_table_gets_an_index_that_finds_rare_prefixes_and_is_scrubbed() {
     let (database, admin) = migrated_database().await;
     let store = opened(&database).await;

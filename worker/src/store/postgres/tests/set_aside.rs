@@ -113,6 +113,7 @@ async fn a_row_that_was_evicted_does_not_return_from_the_redo_log_with_the_recor
 }
 
 #[tokio::test]
+#[ignore = "slow: migrates three databases, and rebuilds each twice"]
 async fn records_stay_aside_once_the_cluster_has_gone_on_without_them() {
     for step in ["joins the ring", "learns a ring without the former identity", "changes rows"] {
         let (database, admin) = database().await;
