@@ -21,9 +21,9 @@ use tercet_common::memory::Headroom;
 use tercet_common::value::{StreamEntry, StreamId};
 use tercet_common::{Content, Row, UnixMillis, Value};
 use tercet_coordinator::api::{OpError, check_loadable, data_of};
-use tercet_coordinator::with_pages_within;
 
 use super::json::{Text, as_text};
+use super::loads::Loads;
 
 /// Renders a live row for a client: a string as it is, a collection as JSON.
 pub(super) fn shown(row: &Row, now: UnixMillis) -> Result<Bytes, OpError> {
@@ -43,13 +43,15 @@ pub(super) fn shown(row: &Row, now: UnixMillis) -> Result<Bytes, OpError> {
 pub(super) async fn fetch_shown(
     row: Arc<Row>,
     now: UnixMillis,
+    loads: &Loads,
     headroom: &Headroom,
 ) -> Result<Bytes, OpError> {
     if !row.content.is_paged() {
         return shown(&row, now);
     }
-    check_loadable(row.content.data_len())?;
-    with_pages_within(headroom.clone(), move || shown(&row, now)).await?
+    let len = row.content.data_len();
+    check_loadable(len)?;
+    loads.run(len, headroom, move || shown(&row, now)).await?
 }
 
 /// A value to be serialized as JSON, without the hash fields that have expired by the given time.
@@ -120,6 +122,7 @@ mod tests {
     use tercet_common::value::{Field, Hash, Open};
     use tercet_common::{Ballot, Incarnation, Key, VectorClock};
     use tercet_coordinator::Busy;
+    use tercet_session::budget::Budget;
 
     use super::*;
 
@@ -177,6 +180,7 @@ mod tests {
             true
         });
         let (data_type, root) = written.finish().unwrap().root(&key).unwrap();
+        let loads = Loads::new(Budget::new(1 << 30));
         // Each pager has to read the pages anew.
         let row = |nth| {
             let open = Arc::new(Open::from_root(&pager(nth), &key, data_type, &root).unwrap());
@@ -185,12 +189,12 @@ mod tests {
         };
 
         source.headroom.set_resident(0);
-        let refused = fetch_shown(row(2), now, &source.headroom).await;
+        let refused = fetch_shown(row(2), now, &loads, &source.headroom).await;
         assert_eq!(refused.err(), Some(OpError::Busy(Busy::Memory)));
         source.headroom.set_resident(0);
         let refused = tercet_coordinator::loaded(row(4), &source.headroom).await;
         assert_eq!(refused.err(), Some(OpError::Busy(Busy::Memory)));
-        let json = fetch_shown(row(3), now, &Headroom::default()).await.unwrap();
+        let json = fetch_shown(row(3), now, &loads, &Headroom::default()).await.unwrap();
         let fields: serde_json::Map<String, serde_json::Value> = serde_json::from_slice(&json).unwrap();
         assert_eq!(fields.len(), FIELDS);
     }

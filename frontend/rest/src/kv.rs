@@ -74,10 +74,8 @@ pub(super) async fn read(caller: Caller, target: Uri, headers: HeaderMap) -> Res
         Verdict::Changed => return Err(Problem::precondition_failed()),
         Verdict::Same => StatusCode::NOT_MODIFIED.into_response(),
         Verdict::Proceed => {
-            let len = row.content.data_len();
-            let _room = if row.content.is_paged() { Some(app.loads.enter(len).await?) } else { None };
-            let value =
-                collection::fetch_shown(row.clone(), now, &app.gateway.config.memory.headroom).await?;
+            let headroom = &app.gateway.config.memory.headroom;
+            let value = collection::fetch_shown(row.clone(), now, &app.loads, headroom).await?;
             let held = app.gateway.memory.reserve(value.len())?;
             let source = format!(" (Source: {})", found.source);
             let text = Pieces::new([Bytes::from_static(b"Value: "), value, source.into()], held);

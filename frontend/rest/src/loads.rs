@@ -1,11 +1,13 @@
 //! Limits the large collections that requests load whole at the same time. Each load takes a thread and a copy of the
 //! value, before the size of its answer is known and can be reserved.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use tercet_coordinator::{Busy, OpError};
+use tercet_common::memory::Headroom;
+use tercet_coordinator::{Busy, OpError, with_pages_within};
 use tercet_session::budget::Budget;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 /// The stored size of all values that are loaded at once. A larger one is loaded alone.
@@ -16,20 +18,36 @@ const BYTES_MIN: usize = BYTES_MAX / 64;
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 pub(crate) struct Loads {
-    room: Semaphore,
+    room: Arc<Semaphore>,
     /// The budget in which the answers are reserved.
     answers: Budget,
 }
 
 impl Loads {
     pub(crate) fn new(answers: Budget) -> Self {
-        Self { room: Semaphore::new(BYTES_MAX), answers }
+        Self { room: Arc::new(Semaphore::new(BYTES_MAX)), answers }
+    }
+
+    /// Runs `work`, which loads a value of `len` bytes, on a thread once there is room. The thread keeps that room until
+    /// it ends, because it goes on although the request's client may have left.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        len: usize,
+        headroom: &Headroom,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, OpError> {
+        let room = self.enter(len).await?;
+        let work = move || {
+            let _room = room;
+            work()
+        };
+        with_pages_within(headroom.clone(), work).await
     }
 
     /// Waits until a value of `len` bytes may be loaded. Fails if that takes too long, or if its answer would then be
     /// refused anyway.
-    pub(crate) async fn enter(&self, len: usize) -> Result<SemaphorePermit<'_>, OpError> {
-        let room = self.room.acquire_many(len.clamp(BYTES_MIN, BYTES_MAX) as u32);
+    async fn enter(&self, len: usize) -> Result<OwnedSemaphorePermit, OpError> {
+        let room = self.room.clone().acquire_many_owned(len.clamp(BYTES_MIN, BYTES_MAX) as u32);
         let permit = timeout(WAIT_MAX, room).await.map_err(|_| OpError::Busy(Busy::Memory))?;
         self.answers.reserve(len.min(BYTES_MAX))?;
         Ok(permit.expect("nobody closes it"))
@@ -54,5 +72,15 @@ mod tests {
         assert!(enter(2 * BYTES_MAX).unwrap().is_ok());
         let _unread = answers.reserve(4 * BYTES_MAX).unwrap();
         assert!(enter(BYTES_MIN).unwrap().is_err());
+    }
+
+    #[tokio::test]
+    async fn a_load_keeps_its_room_after_its_request_has_ended() {
+        let (loads, headroom) = (Loads::new(Budget::new(4 * BYTES_MAX)), Headroom::default());
+        let (end, ended) = std::sync::mpsc::channel::<()>();
+        assert!(loads.run(BYTES_MAX, &headroom, move || ended.recv()).now_or_never().is_none());
+        assert!(loads.enter(1).now_or_never().is_none());
+        drop(end);
+        assert_eq!(loads.run(BYTES_MAX, &headroom, || 7).await, Ok(7));
     }
 }
