@@ -18,7 +18,7 @@ use crate::socket::Transport;
 /// The size of a connection's unsent output, in bytes, from which no reply is added and no command
 /// is started.
 pub const OUTPUT_BYTES_MAX: usize = 1024 * 1024;
-/// How long output may wait for its client while the frontend is at its ceiling of memory.
+/// How long output may wait for its client while the frontend [is near its ceiling](is_near_ceiling) of memory.
 const STALL_AT_CEILING_MAX: Duration = Duration::from_secs(1);
 /// That time while the frontend [is overdrawn](is_overdrawn). Even a prompt client needs a round trip to make room.
 const STALL_OVERDRAWN_MAX: Duration = Duration::from_millis(100);
@@ -26,6 +26,12 @@ const STALL_OVERDRAWN_MAX: Duration = Duration::from_millis(100);
 const PROGRESS_BYTES_MIN: usize = 8 * 1024;
 /// The ceiling of memory, divided by this, is a quarter of the reserve above it.
 const OVERDRAFT_DIVISOR: usize = 28;
+
+/// Whether less than half as much memory is left as the reserve above the ceiling has. Slow clients must not keep a
+/// frontend at its ceiling, because a standby that takes over needs room for the commands of all its clients at once.
+fn is_near_ceiling(headroom: &Headroom) -> bool {
+    headroom.left() < 2 * (headroom.ceiling() / OVERDRAFT_DIVISOR)
+}
 
 /// Whether the frontend is so far above its ceiling of memory that it can hardly wait for any client to read.
 pub(crate) fn is_overdrawn(headroom: &Headroom) -> bool {
@@ -98,7 +104,7 @@ impl Output {
             timer.set(sleep(patience));
         }
         while timer.as_mut().poll(cx).is_ready() {
-            if headroom.left() == 0 {
+            if is_near_ceiling(headroom) {
                 return Err(io::ErrorKind::OutOfMemory.into());
             }
             timer.set(sleep(patience));
@@ -124,7 +130,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_frontend_without_memory_keeps_a_client_for_as_long_as_that_reads() {
-        for (resident, patience) in [(1_000, STALL_AT_CEILING_MAX), (2_000, STALL_OVERDRAWN_MAX)] {
+        for (resident, patience) in [(950, STALL_AT_CEILING_MAX), (2_000, STALL_OVERDRAWN_MAX)] {
             let (headroom, (server, mut client)) = (Headroom::new(1_000), duplex(PROGRESS_BYTES_MIN));
             headroom.set_resident(resident);
             let (mut server, mut output) = (Socket::new(server, Budget::new(0)), Output::default());
