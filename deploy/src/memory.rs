@@ -23,28 +23,47 @@ const AMPLE_BYTES: usize = 2 << 30;
 const RELEASE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Starts a thread that keeps the resident size in `headroom` current. The allocator holds on to freed memory, which
-/// would count as used. So once little is left, the thread also returns that to the kernel. On systems other than
-/// Linux, the thread ends at once.
+/// would count as used. So once little is left, a second thread returns that to the kernel. On systems other than
+/// Linux, both end at once.
 pub(crate) fn watch(headroom: Headroom) -> std::io::Result<()> {
+    let resident = |last| Path::new(STATUS).exists().then(|| resident().unwrap_or(last));
+    watch_with(headroom, resident, tercet_runtime::allocator::release)
+}
+
+/// Does [`watch`] until `measure` returns `None`. That function is given the last size, because it cannot open a file
+/// while clients have taken all descriptors.
+///
+/// A `release` takes longest just when many threads allocate, so the measurements must not wait for it.
+fn watch_with(
+    headroom: Headroom,
+    measure: impl Fn(usize) -> Option<usize> + Copy + Send + 'static,
+    release: impl Fn() + Send + 'static,
+) -> std::io::Result<()> {
     let ceiling = headroom.ceiling();
     let tight = ceiling - (ceiling / 2).min(AMPLE_BYTES);
-    let watch = move || {
+    let (tell, told) = std::sync::mpsc::sync_channel(0);
+    let keep_releasing = move || {
         let (mut released_at, mut after_release) = (Instant::now(), 0);
-        while Path::new(STATUS).exists() {
-            // The file cannot be opened while clients have taken all descriptors.
-            let mut bytes = resident().unwrap_or(headroom.resident());
-            let is_due = bytes > after_release + ceiling / 32 || released_at.elapsed() >= RELEASE_INTERVAL;
-            if bytes > tight && is_due {
-                tercet_runtime::allocator::release();
-                bytes = resident().unwrap_or(bytes);
-                (released_at, after_release) = (Instant::now(), bytes);
+        for bytes in told {
+            if bytes > after_release + ceiling / 32 || released_at.elapsed() >= RELEASE_INTERVAL {
+                release();
+                (released_at, after_release) = (Instant::now(), measure(bytes).unwrap_or(bytes));
             }
+        }
+    };
+    let keep_measuring = move || {
+        while let Some(bytes) = measure(headroom.resident()) {
             headroom.set_resident(bytes);
+            if bytes > tight {
+                // This fails while a release is under way.
+                _ = tell.try_send(bytes);
+            }
             let interval = Duration::from_secs_f64(headroom.left() as f64 / GROWTH_BYTES_PER_SECOND);
             std::thread::sleep(interval.clamp(INTERVAL_MIN, INTERVAL_MAX));
         }
     };
-    std::thread::Builder::new().name("memory-watch".to_owned()).spawn(watch).map(drop)
+    std::thread::Builder::new().name("memory-release".to_owned()).spawn(keep_releasing)?;
+    std::thread::Builder::new().name("memory-watch".to_owned()).spawn(keep_measuring).map(drop)
 }
 
 fn resident() -> Option<usize> {
@@ -96,6 +115,25 @@ fn number_after(label: &str, text: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_resident_size_is_measured_while_a_release_is_under_way() {
+        use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+        static SIZE: AtomicUsize = AtomicUsize::new(60);
+        let (headroom, (begin, begun)) = (Headroom::new(100), std::sync::mpsc::channel());
+        let (end, ended) = std::sync::mpsc::channel::<()>();
+        let release = move || _ = (begin.send(()), ended.recv());
+        watch_with(headroom.clone(), |_| Some(SIZE.load(SeqCst)).filter(|size| *size > 0), release).unwrap();
+        begun.recv().unwrap();
+        SIZE.store(99, SeqCst);
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while headroom.resident() != 99 {
+            assert!(Instant::now() < deadline, "the measurements wait for the release");
+            std::thread::yield_now();
+        }
+        SIZE.store(0, SeqCst);
+        drop(end);
+    }
 
     const MACHINE: u64 = 8 << 30;
 
