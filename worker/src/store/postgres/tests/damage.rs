@@ -374,7 +374,7 @@ async fn a_scrub_corrects_the_key_counters() {
 
 #[tokio::test]
 #[ignore = "slow: waits for a timeout on a real database"]
-async fn a_correction_that_takes_long_does_not_fail_the_scrub() {
+async fn a_slow_correction_does_not_fail_the_scrub() {
     let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     admin.batch_execute("BEGIN; LOCK tercet.key_count IN SHARE MODE").await.unwrap();
