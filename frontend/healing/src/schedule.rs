@@ -7,8 +7,8 @@
 //! delta syncs              of workers that were away
 //! collections              of tombstones that a comparison has counted, or that deletions have piled up
 //! scrubs                   that an operator has ordered, and then those whose turn has come
-//! routine comparisons      the partition compared longest ago, for good, at a low rate; at a higher one while
-//!                          there are some whose replicas have started since
+//! routine comparisons      the partition compared longest ago, for good, at a low rate; one after the other
+//!                          while there are some whose replicas have started since
 //! ```
 //!
 //! More urgent kinds go first. A partition has one task at a time, and a worker only a few of each [`Group`]. A scrub
@@ -144,9 +144,6 @@ const URGENT: usize = 2;
 /// The divisor by which the limits on concurrent tasks are lowered for copies whose replicas are all usable. Such a
 /// copy is part of a planned change, and can wait.
 const PLANNED: usize = 2;
-/// After the routine comparison of a partition with a restarted replica, the next one waits this many times as
-/// long as that one took.
-const PAUSE_FACTOR: u32 = 4;
 /// The most tasks of [`Kind::Scrub`] that run at once. They mostly pause while clients are active, so they have this
 /// limit of their own, and do not count against a worker's tasks.
 const SCRUBS_AT_ONCE: usize = 4;
@@ -526,8 +523,7 @@ impl Schedule {
             if task.kind == Kind::Routine {
                 self.routine_runs = false;
                 if place.compared.is_none() {
-                    self.next_routine =
-                        self.next_routine.min(now + PAUSE_FACTOR * now.saturating_sub(task.began));
+                    self.next_routine = now;
                 }
             }
             if how == Ended::Done && matches!(task.work, Work::Compare { .. }) && !outdated {

@@ -221,13 +221,12 @@ fn a_collection_begins_while_urgent_copies_have_reached_their_overall_limit() {
 }
 
 #[test]
-fn comparisons_after_a_restart_pause_in_proportion_to_their_time() {
+fn comparisons_after_a_restart_follow_each_other_however_much_time_they_take() {
     let mut schedule = schedule();
     schedule.started(0);
     let task = schedule.next(at(0), |_| true).unwrap();
-    schedule.ended(task, Ended::Done, at(10));
-    assert_eq!(schedule.next(at(49), |_| true), None);
-    assert_eq!(schedule.next(at(50), |_| true).unwrap().kind, Kind::Routine);
+    schedule.ended(task, Ended::Done, at(2_000));
+    assert_eq!(schedule.next(at(2_000), |_| true).unwrap().kind, Kind::Routine);
 }
 
 #[test]
@@ -341,7 +340,7 @@ fn routine_comparisons_cycle_at_their_normal_rate_after_the_first_pass() {
     let mut schedule = schedule();
     schedule.next_routine = at(0);
     let first = routines(&mut schedule, at(0), 10);
-    assert!(first.windows(2).all(|pair| pair[1].1 - pair[0].1 == at(50)), "a fifth of the time");
+    assert!(first.windows(2).all(|pair| pair[1].1 - pair[0].1 == at(10)), "one after the other");
     let then = routines(&mut schedule, at(1_000), 20);
     assert!(then.windows(2).all(|pair| pair[1].1 - pair[0].1 == TUNING.routine_every));
     let partitions =
@@ -363,7 +362,7 @@ fn a_restarted_workers_partitions_come_first_in_the_routine_comparison() {
     assert_eq!((schedule.backlog(at(1_000)).uncompared, schedule.backlog(at(1_000)).touched), (1, 0));
     let next = routines(&mut schedule, at(1_000), 2);
     assert_eq!(next[0], (20, at(1_000)));
-    assert_eq!(next[1], (0, at(1_050)));
+    assert_eq!(next[1], (0, at(1_010)));
 }
 
 /// The tombstones of earlier frontends are collected only after a comparison, so no partition may be left out.
