@@ -19,14 +19,8 @@ use super::scan::count;
 use super::scan::exact::{self, ExactCount};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// The pause between two counts, unless the number of keys is changing quickly.
+/// The time between two counts, unless many writes follow a quiet time.
 const COUNT_INTERVAL: Duration = Duration::from_secs(2);
-/// Each estimate of the key count is followed by a pause of at least this many times its duration.
-const PAUSE_FACTOR: u32 = 10;
-/// While clients write much, the pause is this many times the duration, up to [`BUSY_PAUSE_MAX`]. An estimate occupies
-/// all workers at once, and a load has better uses for them.
-const BUSY_PAUSE_FACTOR: u32 = 50;
-const BUSY_PAUSE_MAX: Duration = Duration::from_secs(4);
 /// The threshold for a small number of keys or writes. With fewer keys than this, and fewer writes
 /// since the last count, an outdated count is not shown: applications' tests expect INFO to include
 /// their writes.
@@ -180,56 +174,31 @@ impl Cluster {
 
     /// Keeps the count recent, for as long as it is polled.
     pub(crate) async fn run_census(self: &Arc<Self>) {
-        let (mut keys, mut counted_at, mut is_changing) = (0, None::<Instant>, true);
+        let (mut counted_at, mut was_quiet) = (None::<Instant>, true);
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let last = self.census.last.lock().as_ref().map(|last| (last.writes, last.basis == Basis::Exact));
             let (written, was_exact) =
                 last.map_or((u64::MAX, false), |(at, exact)| (self.census.writes() - at, exact));
             let is_due = counted_at.is_none_or(|at| at.elapsed() >= COUNT_INTERVAL)
-                || (is_changing || was_exact) && written >= FEW_KEYS;
+                || was_quiet && written >= FEW_KEYS;
             if !self.is_recovered() || !is_due || was_exact && written == 0 {
                 continue;
             }
-            let began = Instant::now();
             let counted = match written {
                 0 => self.count(Accuracy::ExactKeysAndBytes).await,
                 _ => self.estimate(Some(Job::KeyCount)).await,
             };
             // After a failure the last count stays.
-            let now = self
-                .hub
-                .background()
-                .note("counting the keys", counted)
-                .map_or(keys, |counts| total(&counts));
-            is_changing = written < FEW_KEYS || now.abs_diff(keys) > FEW_KEYS.max(keys / 50);
-            (keys, counted_at) = (now, Some(began));
-            if written > 0 {
-                tokio::time::sleep(pause_after_estimate(began.elapsed(), written)).await;
-            }
+            self.hub.background().note("counting the keys", counted);
+            (counted_at, was_quiet) = (Some(Instant::now()), written < FEW_KEYS);
         }
     }
-}
-
-/// Returns the pause after an estimate that took `duration`, and came `written` writes after the previous count.
-fn pause_after_estimate(duration: Duration, written: u64) -> Duration {
-    let pause = duration * PAUSE_FACTOR;
-    if written < FEW_KEYS { pause } else { pause.max((duration * BUSY_PAUSE_FACTOR).min(BUSY_PAUSE_MAX)) }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn estimates_are_rarer_beside_a_load_but_not_by_more_than_a_few_seconds() {
-        for (duration_ms, written, pause_ms) in
-            [(40, 1, 400), (40, 5_000, 2_000), (200, 5_000, 4_000), (900, 5_000, 9_000)]
-        {
-            let pause = pause_after_estimate(Duration::from_millis(duration_ms), written);
-            assert_eq!(pause, Duration::from_millis(pause_ms));
-        }
-    }
 
     #[test]
     fn an_outdated_count_is_shown_only_where_keys_or_writes_are_many() {
