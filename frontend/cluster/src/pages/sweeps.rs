@@ -7,29 +7,29 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt, stream};
 use tercet_common::pages::{PageName, Sweep, owner_of};
 use tercet_common::{Content, Database, Key, KeyFilter, PartitionId, RowId, UnixMillis};
 use tercet_coordinator::with_pages;
 use tercet_core::Core;
 use tercet_core::op::OpError;
-use tercet_scheduler::{Backlog, Job};
+use tercet_scheduler::{Backlog, Job, Step};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::super::Cluster;
 use super::super::scan::listing::list;
 
-const PAUSE_MIN: Duration = Duration::from_secs(5);
-/// The pause after a round, as a multiple of the time spent on finding garbage. Deleting it does
-/// not count, because that must keep up with the writers.
-const PAUSE_FACTOR: u32 = 8;
-/// How often a pause beyond [`PAUSE_MIN`] checks whether full disks have stopped writes.
-const URGENCY_POLL: Duration = Duration::from_secs(1);
-const ROUNDS_PER_STRETCH: u64 = 4;
+/// The time between two rounds.
+const ROUND_INTERVAL: Duration = Duration::from_secs(5);
+/// The fewest rounds from one routine stretch to the next.
+const ROUNDS_PER_STRETCH: usize = 4;
+/// A routine stretch is followed by one more round without a stretch for each this many of its keys. Each key costs
+/// several reads, and the search never ends, so this bounds what it costs an idle cluster.
+const KEYS_PER_ROUND: usize = 2_000;
 /// The base size of a stretch, the part of all pages that one round searches for garbage. A stretch ends with the
 /// partition in which it reaches this many pages.
 const STRETCH_PAGES: usize = 20_000;
@@ -49,31 +49,29 @@ impl Cluster {
     pub(crate) async fn run_sweeps(self: &Arc<Self>) {
         // The roots in the previous frontend's log are pinned from here on.
         self.recovered().await;
-        let (mut next_stretch, mut pause) = (self.partitions.first, PAUSE_MIN);
+        let (mut next_stretch, mut stretch_round) = (self.partitions.first, ROUNDS_PER_STRETCH);
         let mut doublings = 0;
         for round in 1.. {
-            // While disks are short, writers wait for the room of deleted values.
-            let (is_urgent, due) = (&self.hub.size_limit().are_disks_short, Instant::now() + pause);
-            sleep(PAUSE_MIN).await;
-            while Instant::now() < due && !is_urgent.load(Ordering::Relaxed) {
-                sleep(URGENCY_POLL).await;
-            }
-            let began = Instant::now();
-            if is_urgent.load(Ordering::Relaxed) {
+            sleep(ROUND_INTERVAL).await;
+            if self.is_room_awaited() {
                 doublings = DOUBLINGS_MAX;
             }
             let mut listed = self.list_written().await;
-            let has_stretch = doublings > 0 || round % ROUNDS_PER_STRETCH == 0;
+            let has_stretch = doublings > 0 || round >= stretch_round;
             if has_stretch {
                 let (stretch, next) = self.list_pages(next_stretch, STRETCH_PAGES << doublings).await;
+                let pages = stretch.values().map(Vec::len).sum();
+                stretch_round = round + rounds_to_next_stretch(stretch.len(), pages);
                 listed.extend(stretch);
                 next_stretch = next.filter(|id| self.partitions.has(*id)).unwrap_or(self.partitions.first);
             }
-            // After an error, a later stretch finds the key again.
-            let sweeps = stream::iter(listed.into_values()).map(|pages| self.mark(pages));
-            let sweeps: Vec<_> =
-                sweeps.buffer_unordered(KEYS_AT_ONCE).filter_map(std::future::ready).collect().await;
-            pause = PAUSE_MIN.max(began.elapsed() * PAUSE_FACTOR);
+            let (mut keys, mut sweeps) = (listed.into_values(), Vec::new());
+            while keys.len() > 0 {
+                let _step = self.search_step().await;
+                let marks = Vec::from_iter(keys.by_ref().take(KEYS_AT_ONCE).map(|pages| self.mark(pages)));
+                // After an error, a later stretch finds the key again.
+                sweeps.extend(join_all(marks).await.into_iter().flatten());
+            }
             let mut deleted = 0;
             if !sweeps.is_empty() {
                 // A read that began before the seal may still return an older root, and pin it.
@@ -85,10 +83,19 @@ impl Cluster {
             if has_stretch {
                 doublings = next_doublings(doublings, deleted);
             }
-            if doublings > 0 {
-                pause = PAUSE_MIN;
-            }
         }
+    }
+
+    /// Whether full disks have stopped writes, so that writers wait for the room of deleted values.
+    fn is_room_awaited(&self) -> bool {
+        self.hub.size_limit().are_disks_short.load(Ordering::Relaxed)
+    }
+
+    /// Waits for the next step of the search for garbage. Deleting it takes no steps, because that must keep up with
+    /// the writers.
+    async fn search_step(&self) -> Step {
+        self.report(Job::PageSearch, Backlog::urgent(self.is_room_awaited().into()));
+        self.hub.scheduler().step(Job::PageSearch).await
     }
 
     async fn list_written(self: &Arc<Self>) -> Listed {
@@ -108,9 +115,7 @@ impl Cluster {
         let filter = KeyFilter { database: Database::PAGES, ..KeyFilter::default() };
         let (mut from, mut listed, mut seen) = (RowId::start_of(first), Listed::new(), 0);
         loop {
-            let is_urgent = self.hub.size_limit().are_disks_short.load(Ordering::Relaxed);
-            self.report(Job::PageSearch, Backlog::urgent(is_urgent.into()));
-            let _step = self.hub.scheduler().step(Job::PageSearch).await;
+            let _step = self.search_step().await;
             let found = list(self, from, LISTED_AT_ONCE, &filter, UnixMillis::now()).await;
             let Some(found) = self.hub.background().note("looking for unused pages", found) else {
                 return (listed, PartitionId::new(from.partition.get() + 1));
@@ -187,6 +192,11 @@ impl Cluster {
     }
 }
 
+/// Returns after how many rounds the next routine stretch follows one with this many keys and pages.
+fn rounds_to_next_stretch(keys: usize, pages: usize) -> usize {
+    ROUNDS_PER_STRETCH + (keys / KEYS_PER_ROUND).max(pages.saturating_sub(STRETCH_PAGES) / STRETCH_PAGES)
+}
+
 /// Returns how many times the next round's stretch of pages is doubled. `doublings` is that number for the last
 /// round, and `deleted` the pages that it deleted. The stretch grows if at least a quarter of it was garbage, and
 /// shrinks otherwise.
@@ -200,6 +210,13 @@ fn next_doublings(doublings: u32, deleted: usize) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_stretch_with_many_keys_or_a_huge_partition_puts_the_next_one_off() {
+        for (keys, pages, rounds) in [(0, 0, 4), (100, 21_000, 4), (10_000, 21_000, 9), (1, 200_000, 13)] {
+            assert_eq!(rounds_to_next_stretch(keys, pages), rounds, "{keys} keys, {pages} pages");
+        }
+    }
 
     #[test]
     fn stretches_grow_while_they_are_full_of_garbage_and_shrink_afterwards() {
