@@ -15,14 +15,17 @@ use tercet_common::{Content, Database, Key, Row};
 use tercet_coordinator::api::{Coordinator, OpError};
 use tercet_coordinator::status::{DamagedKeys, describe_key};
 use tercet_coordinator::with_pages;
+use tercet_scheduler::Job;
 use tokio::time::sleep;
 
 use super::Cluster;
 
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// The time between two checks of the keys that are listed as damaged, as a multiple of the
-/// duration of a check.
-const PAUSE_FACTOR: u32 = 20;
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The keys that stay listed are read again at this rate. That never ends, so the rate bounds what it costs an idle
+/// cluster.
+const RECHECKED_BYTES_PER_SECOND: usize = 8 * 1024 * 1024;
+/// A key counts as this many bytes more than its value has, for the round trip of its read.
+const BYTES_PER_KEY: usize = 128 * 1024;
 /// The largest stored size, in bytes, at which a check for damage decodes every element of a paged
 /// value. A larger value only has its pages read.
 const DECODED_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -41,7 +44,7 @@ impl Cluster {
         let mut stored = loop {
             match coordinator.get(self.names().damaged()).await {
                 Ok(row) => break row.and_then(|row| decode(row.content.inline_data())).unwrap_or_default(),
-                Err(_) => sleep(PAUSE_MIN).await,
+                Err(_) => sleep(CHECK_INTERVAL).await,
             }
         };
         // The list may have been stored when the shard had more partitions.
@@ -50,21 +53,24 @@ impl Cluster {
         loop {
             self.damaged.lock().clone_from(&damaged);
             gauge.set(damaged.len() as u64);
-            sleep(PAUSE_MIN).await;
-            let began = Instant::now();
-            if began >= recheck_at {
+            sleep(CHECK_INTERVAL).await;
+            if Instant::now() >= recheck_at {
+                let mut bytes = 0;
                 for key in damaged.clone() {
-                    if self.check(&coordinator, &key).await.is_ok() {
-                        damaged.remove(&key);
+                    let _step = self.hub.scheduler().step(Job::Scrub).await;
+                    match self.check(&coordinator, &key).await {
+                        (Ok(()), _) => _ = damaged.remove(&key),
+                        (Err(_), len) => bytes += BYTES_PER_KEY + len,
                     }
                 }
-                recheck_at = began + began.elapsed() * PAUSE_FACTOR;
+                recheck_at =
+                    Instant::now() + Duration::from_secs((bytes / RECHECKED_BYTES_PER_SECOND) as u64);
             }
             for key in self.pages.pager.take_suspects() {
                 if damaged.len() >= SUSPECTS_MAX || damaged.contains(&key) {
                     continue;
                 }
-                match self.check(&coordinator, &key).await {
+                match self.check(&coordinator, &key).await.0 {
                     Ok(()) => {}
                     Err(OpError::Damaged) => {
                         tracing::error!(key_hash = ?key.hash(), "a key is damaged; `tercet status` names it");
@@ -80,13 +86,18 @@ impl Cluster {
     }
 
     /// Reads and decodes the whole value of a stored key, to find out whether it is damaged. Any
-    /// error other than [`OpError::Damaged`] leaves that question open.
-    async fn check(&self, coordinator: &Coordinator, key: &Key) -> Result<(), OpError> {
+    /// error other than [`OpError::Damaged`] leaves that question open. Also returns the value's
+    /// length, which is zero if its row was not read.
+    async fn check(&self, coordinator: &Coordinator, key: &Key) -> (Result<(), OpError>, usize) {
         if self.numbering.layout().retired.contains(&key.database()) {
-            return Ok(());
+            return (Ok(()), 0);
         }
-        let Some(row) = coordinator.get(key.clone()).await? else { return Ok(()) };
-        with_pages(move || decode_all(&row)).await?
+        let row = match coordinator.get(key.clone()).await {
+            Ok(Some(row)) => row,
+            other => return (other.map(drop), 0),
+        };
+        let len = row.content.data_len();
+        (with_pages(move || decode_all(&row)).await.and_then(|decoded| decoded), len)
     }
 }
 
