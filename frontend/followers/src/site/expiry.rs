@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{OptionFuture, join, join_all};
 use tercet_commands::{Event, Notice};
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::time::CLOCK_SPREAD_MS;
@@ -12,15 +12,14 @@ use tercet_coordinator::databases::role::Role;
 use tercet_coordinator::transaction::Intent;
 use tercet_coordinator::{Change, CommitError, Need, OpError, ScanFilter};
 use tercet_scheduler::{Backlog, Job};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::Site;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
-/// The minimum pause between two rounds of deleting expired keys while a copy loads, as a multiple of the round's
-/// duration. Such rounds are costly, because the workers have to pass over all the expired keys that clients keep.
-/// It does not apply after a round that has deleted many keys.
-const COPY_PAUSE_FACTOR: u32 = 4;
+/// Replaces [`SWEEP_INTERVAL`] while a copy loads. Such rounds are costly, because the workers have to pass over all
+/// the expired keys that clients keep.
+const COPY_SWEEP_INTERVAL: Duration = Duration::from_secs(4);
 const PAGE_KEYS: usize = 2_000;
 /// The most expired keys that one transaction deletes. The transactions for one listed page run concurrently.
 const DELETED_AT_ONCE: usize = 250;
@@ -65,7 +64,6 @@ fn is_backlog(expiries: impl Iterator<Item = UnixMillis>, horizon: UnixMillis) -
 impl Site {
     pub(super) async fn keep_deleting_expired(&self) {
         loop {
-            let began = Instant::now();
             let swept = match self.horizon() {
                 Some(_) => Box::pin(self.delete_expired()).await,
                 None => Ok(0),
@@ -73,8 +71,8 @@ impl Site {
             let deleted =
                 self.coordinator.hub().background().note("deleting the source's expired keys", swept);
             if deleted.is_none_or(|deleted| deleted < PAGE_KEYS) {
-                let factor = if self.coordinator.role().staging().is_empty() { 0 } else { COPY_PAUSE_FACTOR };
-                sleep(SWEEP_INTERVAL.max(began.elapsed() * factor)).await;
+                let is_copying = !self.coordinator.role().staging().is_empty();
+                sleep(if is_copying { COPY_SWEEP_INTERVAL } else { SWEEP_INTERVAL }).await;
             }
         }
     }
@@ -129,6 +127,9 @@ impl Site {
         let Some((from, horizon)) = from.zip(self.horizon()) else { return Ok((Vec::new(), None)) };
         let expired_by = Some(UnixMillis::latest_over(horizon.time));
         let filter = ScanFilter { limit: PAGE_KEYS, with_data: false, expired_by, databases };
+        // Only the listings of a copy cost enough to be steps.
+        let step = horizon.is_of_copy.then(|| self.coordinator.hub().scheduler().step(Job::Expiry));
+        let _step = OptionFuture::from(step).await;
         let mut page = self.coordinator.as_stored().scan(from, filter).await?;
         let layout = self.coordinator.engine().numbering.layout();
         page.rows.retain(|row| !layout.retired.contains(&row.key.database()));
