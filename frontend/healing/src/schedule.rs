@@ -14,6 +14,9 @@
 //! More urgent kinds go first. A partition has one task at a time, and a worker only a few of each [`Group`]. A scrub
 //! that can wait is the exception: it may take minutes, so it keeps only other scrubs out of its partition. A failed
 //! task is retried with exponential backoff. How fast the tasks run beside clients is up to the scheduler.
+//!
+//! Collections, routine scrubs and routine comparisons need all replicas, and restore no redundancy. So they are *set
+//! aside* while a replica is slow. Each has a deadline from which it begins all the same, so none starves.
 
 #[cfg(test)]
 mod tests;
@@ -152,6 +155,10 @@ const SCRUBS_AT_ONCE: usize = 4;
 /// partition's term.
 const RESCRUB_AFTER: Duration = Duration::from_secs(2);
 const RESCRUB_AFTER_MAX: Duration = Duration::from_secs(300);
+/// The longest time for which a collection, a routine scrub or a partition's first routine comparison is set aside.
+const SET_ASIDE_MAX: Duration = Duration::from_secs(300);
+/// The age of a partition's last comparison up to which the next routine one is set aside. That is twice the usual age.
+const COMPARISON_AGE_MAX: Duration = Duration::from_secs(2 * 60 * 60);
 
 /// The limits on concurrent healing tasks, and the intervals of routine comparisons and retries.
 #[derive(Clone, Copy, Debug)]
@@ -211,6 +218,8 @@ struct Place {
     /// Whether the partition's collection waits for a replica that is behind.
     is_held: bool,
     compared: Option<Duration>,
+    /// The deadline of the partition's next routine comparison. A restart of a replica does not move it.
+    routine_deadline: Duration,
     /// Whether a replica has restarted since the partition's running task began, so that the task does not count as
     /// a comparison.
     outdated: bool,
@@ -224,6 +233,16 @@ struct Place {
 struct Waiting {
     failures: u32,
     not_before: Duration,
+    /// The time from which the task begins even beside a slow replica. It is zero for one that is never set aside. That
+    /// includes every retry, which has had its wait.
+    deadline: Duration,
+}
+
+impl Waiting {
+    /// Returns the state of a new task that may be set aside.
+    fn patient(due: Duration) -> Self {
+        Self { failures: 0, not_before: due, deadline: due + SET_ASIDE_MAX }
+    }
 }
 
 /// The number of running tasks of one [`Group`], in all and for each worker that has any.
@@ -257,6 +276,8 @@ pub struct Schedule {
     running: [Running; 3],
     /// The kinds of which no task begins.
     paused: Vec<Kind>,
+    /// The workers that are slow, and the time at which that was stated. Deadlines are judged by that time.
+    slow: (Vec<WorkerIx>, Duration),
     syncing: bool,
     /// The number of running tasks of [`Kind::Scrub`].
     scrubs: usize,
@@ -272,10 +293,13 @@ impl Schedule {
     pub fn new(tuning: Tuning, routine_from: usize) -> Self {
         Self {
             tuning,
-            places: (0..PARTITIONS).map(|_| Place::default()).collect(),
+            places: (0..PARTITIONS)
+                .map(|_| Place { routine_deadline: SET_ASIDE_MAX, ..Place::default() })
+                .collect(),
             waiting: BTreeMap::new(),
             running: Default::default(),
             paused: Vec::new(),
+            slow: Default::default(),
             syncing: false,
             scrubs: 0,
             next_routine: Duration::ZERO,
@@ -301,13 +325,36 @@ impl Schedule {
         self.paused = kinds;
     }
 
+    /// Sets the workers that are slow. Call it regularly, since only this call lets deadlines pass. Running tasks go on.
+    pub fn set_slow(&mut self, workers: Vec<WorkerIx>, now: Duration) {
+        self.slow = (workers, now);
+    }
+
+    /// Whether work with this deadline waits because one of its workers is slow.
+    fn is_set_aside(&self, work: Work, deadline: Duration) -> bool {
+        let (slow, now) = &self.slow;
+        *now < deadline && slow.iter().any(|worker| self.workers_of(work).contains(worker))
+    }
+
+    fn is_routine_set_aside(&self, partition: PartitionId) -> bool {
+        self.is_set_aside(Work::Compare { partition }, self.places[partition.index()].routine_deadline)
+    }
+
+    /// Whether some task of this kind waits because one of its workers is slow.
+    pub fn has_set_aside(&self, kind: Kind) -> bool {
+        if kind == Kind::Routine {
+            return PartitionId::all().any(|partition| self.is_routine_set_aside(partition));
+        }
+        self.waiting.iter().any(|((of, work), it)| *of == kind && self.is_set_aside(*work, it.deadline))
+    }
+
     pub fn copy(&mut self, partition: PartitionId, joining: WorkerIx) {
         self.wait(Kind::Copy, Work::Copy { partition, joining });
     }
 
     /// Schedules a comparison, because the replicas may differ. The one that has been due for longest goes first.
     pub fn touched(&mut self, partition: PartitionId, due: Duration) {
-        let new = Waiting { failures: 0, not_before: due };
+        let new = Waiting { not_before: due, ..Waiting::default() };
         self.waiting.entry((Kind::Touched, Work::Compare { partition })).or_insert(new);
     }
 
@@ -348,8 +395,7 @@ impl Schedule {
 
     /// Schedules the collection of the partition's tombstones. The one that has been due for longest goes first.
     pub fn collect(&mut self, partition: PartitionId, now: Duration) {
-        let new = Waiting { failures: 0, not_before: now };
-        self.waiting.entry((Kind::Collect, Work::Collect { partition })).or_insert(new);
+        self.waiting.entry((Kind::Collect, Work::Collect { partition })).or_insert(Waiting::patient(now));
     }
 
     /// Decides anew which of the waiting collections are held back, because a replica of their partition is behind.
@@ -361,11 +407,13 @@ impl Schedule {
         }
     }
 
-    /// Whether the partition's collection, if one waits, is [held back](Self::hold_collections), or kept out by a
-    /// task of another kind.
+    /// Whether the partition's collection, if one waits, is [held back](Self::hold_collections), set aside, or kept
+    /// out by a task of another kind.
     pub fn is_held(&self, partition: PartitionId) -> bool {
-        let place = &self.places[partition.index()];
-        place.is_held || place.busy.is_some_and(|kind| kind != Kind::Collect)
+        let (place, work) = (&self.places[partition.index()], Work::Collect { partition });
+        place.is_held
+            || place.busy.is_some_and(|kind| kind != Kind::Collect)
+            || self.waiting.get(&(Kind::Collect, work)).is_some_and(|it| self.is_set_aside(work, it.deadline))
     }
 
     /// Schedules a scrub of a partition that a heartbeat, received at `heard`, reports as damaged. A report from too
@@ -376,11 +424,17 @@ impl Schedule {
         }
     }
 
-    /// Schedules a scrub. The one that has been due for longest goes first.
+    /// Schedules a routine scrub. The one that has been due for longest goes first.
     pub fn scrub(&mut self, partition: PartitionId, due: Duration) {
-        let new = Waiting { failures: 0, not_before: due };
+        let new = Waiting::patient(due);
         let waiting = self.waiting.entry((Kind::Scrub, Work::Scrub { partition })).or_insert(new);
         waiting.not_before = waiting.not_before.min(due);
+    }
+
+    /// Schedules a scrub that an operator waits for. It goes before the routine ones, and is never set aside.
+    pub fn order_scrub(&mut self, partition: PartitionId) {
+        let waiting = self.waiting.entry((Kind::Scrub, Work::Scrub { partition })).or_default();
+        (waiting.not_before, waiting.deadline) = (Duration::ZERO, Duration::ZERO);
     }
 
     /// Notes that a scrub has reached the end of the partition, which settles all reports of damage so far. If it
@@ -405,6 +459,7 @@ impl Schedule {
             .iter()
             .filter(|((kind, _), waiting)| waiting.not_before <= now && !self.paused.contains(kind));
         let mut startable = ready
+            .filter(|((_, work), waiting)| !self.is_set_aside(*work, waiting.deadline))
             .filter(|((kind, work), _)| {
                 (*kind != Kind::Scrub || self.scrubs < SCRUBS_AT_ONCE) && self.may_begin(*work, &usable)
             })
@@ -475,6 +530,7 @@ impl Schedule {
             // partition.
             if oldest.is_none_or(|(at, _)| compared < at)
                 && !self.waiting.contains_key(&(Kind::Touched, work))
+                && !self.is_routine_set_aside(partition)
                 && self.may_begin(work, usable)
             {
                 if compared.is_none() {
@@ -527,7 +583,7 @@ impl Schedule {
                 }
             }
             if how == Ended::Done && matches!(task.work, Work::Compare { .. }) && !outdated {
-                place.compared = Some(now);
+                (place.compared, place.routine_deadline) = (Some(now), now + COMPARISON_AGE_MAX);
             }
         }
         self.syncing &= task.work != Work::Delta;
@@ -537,7 +593,7 @@ impl Schedule {
             let wait = self.tuning.retry_after.saturating_mul(1 << task.failures.min(16));
             let not_before = now + wait.min(self.tuning.retry_after_max);
             // It may have been asked for again meanwhile.
-            self.waiting.insert((kind, task.work), Waiting { failures, not_before });
+            self.waiting.insert((kind, task.work), Waiting { failures, not_before, ..Waiting::default() });
         }
     }
 
@@ -559,7 +615,11 @@ impl Schedule {
             Kind::Scrub => Kind::Damage..=Kind::Damage,
             _ => return false,
         };
-        task.work.partition().is_some_and(|id| self.pending(id).any(|kind| keeps_out.contains(&kind)))
+        self.waiting.iter().any(|((kind, work), waiting)| {
+            keeps_out.contains(kind)
+                && work.partition() == task.work.partition()
+                && !self.is_set_aside(*work, waiting.deadline)
+        })
     }
 
     pub fn backlog(&self, now: Duration) -> Backlog {

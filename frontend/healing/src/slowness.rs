@@ -1,7 +1,7 @@
 //! Finds the workers that commit much more slowly than the others.
 //!
 //! Clients need only a quorum, so they do not feel such a worker. Work that needs all replicas runs at its pace, which
-//! says nothing about what the cluster can do. So that work takes another way, or at least slows no writer down.
+//! says nothing about what the cluster can do. So that work takes another way or is set aside, and slows no writer down.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

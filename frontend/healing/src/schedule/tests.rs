@@ -129,6 +129,96 @@ fn paused_kinds_wait_while_others_begin() {
     assert_eq!([(); 2].map(|()| schedule.next(at(0), |_| true).unwrap().kind), [Kind::Scrub, Kind::Routine]);
 }
 
+/// Runs all tasks that may begin at `now` while worker 2 is slow, and returns their kinds and partitions.
+fn beside_slow_worker(schedule: &mut Schedule, now: Duration) -> Vec<(Kind, Option<u16>)> {
+    schedule.set_slow(vec![2], now);
+    let mut begun = Vec::new();
+    while let Some(task) = schedule.next(now, |_| true) {
+        begun.push((task.kind, task.work.partition().map(PartitionId::get)));
+        schedule.ended(task, Ended::Done, now);
+    }
+    begun
+}
+
+#[test]
+fn a_slow_replica_sets_routine_work_aside_but_no_repair_and_no_ordered_scrub() {
+    let mut schedule = schedule();
+    schedule.place(p(20), vec![4, 5, 6], &[]);
+    schedule.place(p(5), vec![0, 1, 2, 3], &[3]);
+    schedule.started(0);
+    for n in [1, 20] {
+        schedule.collect(p(n), at(0));
+        schedule.scrub(p(n), at(1));
+    }
+    schedule.copy(p(5), 3);
+    schedule.damaged(p(1), at(0));
+    schedule.touched(p(1), at(0));
+    schedule.delta();
+    schedule.scrub(p(2), at(1));
+    schedule.order_scrub(p(2));
+    let expected = [
+        (Kind::Copy, Some(5)),
+        (Kind::Damage, Some(1)),
+        (Kind::Touched, Some(1)),
+        (Kind::Delta, None),
+        (Kind::Collect, Some(20)),
+        (Kind::Scrub, Some(2)),
+        (Kind::Scrub, Some(20)),
+        (Kind::Routine, Some(20)),
+        (Kind::Routine, Some(20)),
+    ];
+    assert_eq!(beside_slow_worker(&mut schedule, at(1)), expected);
+    let set_aside = |schedule: &Schedule| {
+        Vec::from_iter(Kind::ALL.into_iter().filter(|kind| schedule.has_set_aside(*kind)))
+    };
+    assert_eq!(set_aside(&schedule), [Kind::Collect, Kind::Scrub, Kind::Routine]);
+    assert!(schedule.is_held(p(1)));
+    schedule.set_slow(Vec::new(), at(2));
+    assert!(set_aside(&schedule).is_empty() && !schedule.is_held(p(1)));
+    assert_eq!(schedule.next(at(2), |_| true).unwrap().work, Work::Collect { partition: p(1) });
+}
+
+#[test]
+fn nothing_starves_beside_a_worker_that_is_always_slow() {
+    let mut schedule = Schedule::new(TUNING, 0);
+    schedule.place(p(1), vec![0, 1, 2], &[]);
+    schedule.place(p(20), vec![4, 5, 6], &[]);
+    let mut minutes = BTreeMap::<Kind, Vec<u64>>::new();
+    for minute in 0..=245 {
+        let now = Duration::from_secs(60 * minute);
+        // Asking again for a task must not put its deadline off, and neither must a restart.
+        if minute < 10 {
+            schedule.collect(p(1), now);
+            schedule.scrub(p(1), now);
+        }
+        schedule.started(2);
+        for (kind, _) in beside_slow_worker(&mut schedule, now).into_iter().filter(|(_, n)| *n == Some(1)) {
+            minutes.entry(kind).or_default().push(minute);
+        }
+    }
+    let expected =
+        [(Kind::Collect, vec![5, 11]), (Kind::Scrub, vec![5, 11]), (Kind::Routine, vec![5, 125, 245])];
+    assert_eq!(minutes, BTreeMap::from(expected));
+}
+
+#[test]
+fn a_collection_that_is_set_aside_makes_no_comparison_urgent_and_its_retry_does_not_wait_again() {
+    let mut schedule = schedule();
+    schedule.started(0);
+    let routine = schedule.next(at(0), |_| true).unwrap();
+    schedule.collect(p(0), at(0));
+    schedule.set_slow(vec![2], at(0));
+    assert!(!schedule.is_in_the_way(&routine));
+    schedule.set_slow(vec![2], SET_ASIDE_MAX);
+    assert!(schedule.is_in_the_way(&routine));
+    schedule.ended(routine, Ended::Done, SET_ASIDE_MAX);
+    for now in [SET_ASIDE_MAX, SET_ASIDE_MAX + TUNING.retry_after] {
+        let task = schedule.next(now, |_| true).unwrap();
+        assert_eq!(task.kind, Kind::Collect);
+        schedule.ended(task, Ended::Failed, now);
+    }
+}
+
 #[test]
 fn collections_keep_no_copy_waiting() {
     for is_urgent in [true, false] {

@@ -37,7 +37,9 @@ pub(super) fn report<'a>(
         let kinds = Kind::ALL.into_iter().filter(|kind| job_of(*kind) == job);
         let own = running.clone().filter(|task| job_of(task.kind) == job);
         let (is_in_the_way, running) = (own.clone().any(|task| schedule.is_in_the_way(task)), own.count());
-        let left = running + kinds.map(|kind| waiting.of(kind)).sum::<usize>();
+        let is_set_aside = kinds.clone().any(|kind| schedule.has_set_aside(kind));
+        // Routine comparisons have no backlog after their first pass, but an operator must see that they wait.
+        let left = (running + kinds.map(|kind| waiting.of(kind)).sum::<usize>()).max(is_set_aside.into());
         let urgency = match job {
             // Work that cannot run must not count as the cause of the clients' delay.
             _ if lacks_worker && running == 0 => 0.0,
@@ -54,6 +56,7 @@ pub(super) fn report<'a>(
             _ if left == 0 => None,
             0 if lacks_worker => Some("a worker that is away"),
             0 if job != Job::Copy && cluster.healing.progress.is_changing() => Some("the ring change"),
+            0 if is_set_aside => Some("a slow worker"),
             0 if job == Job::Collection && cluster.missed_keys() > 0 => Some("a worker to catch up"),
             0 => None,
             _ => (!cluster.slow_workers().is_empty()).then_some("a slow worker"),

@@ -232,6 +232,7 @@ impl Tasks {
             true => self.remember(),
             false => *self.cluster.healing.own.lock() = Some(self.summary()),
         }
+        self.schedule.set_slow(self.cluster.slow_workers(), now);
         self.schedule_scrubs(&seen);
         self.blocked.retain(|name| self.called_for.contains(name) && !self.copied.contains(name));
         self.cluster.healing.progress.blocked(self.blocked.len());
@@ -254,8 +255,8 @@ impl Tasks {
         let cluster = &self.cluster;
         self.schedule
             .hold_collections(|id| cluster.stable(id).is_some_and(|group| cluster.is_behind(&group)));
-        // A partition that lacks a replica, is being copied or is held back cannot be collected, however slow the
-        // writers are.
+        // A partition that lacks a replica, is being copied, is held back or is set aside cannot be collected, however
+        // slow the writers are.
         let can_collect = self.called_for.is_empty()
             && self.workers.iter().all(|worker| self.cluster.is_available(*worker));
         let overdue = healing.tombstones.lock().overdue(|id| can_collect && !self.schedule.is_held(id));
@@ -280,7 +281,7 @@ impl Tasks {
     /// Schedules scrubs that an operator has ordered. The operator waits for them, so they go before those of the
     /// regular rotation.
     pub(super) fn order_scrubs(&mut self, partitions: Vec<PartitionId>) {
-        partitions.into_iter().for_each(|partition| self.schedule.scrub(partition, Duration::ZERO));
+        partitions.into_iter().for_each(|partition| self.schedule.order_scrub(partition));
     }
 
     fn scrub_ended(&mut self, partition: PartitionId, scrubbed: Scrubbed, error: Option<&HealError>) {
