@@ -260,8 +260,17 @@ impl Tasks {
         let can_collect = self.called_for.is_empty()
             && self.workers.iter().all(|worker| self.cluster.is_available(*worker));
         let overdue = healing.tombstones.lock().overdue(|id| can_collect && !self.schedule.is_held(id));
-        healing.collection.lock().is_hindered = !cluster.slow_workers().is_empty();
+        let is_hindered = !cluster.slow_workers().is_empty();
+        healing.collection.lock().is_hindered = is_hindered;
         healing.collection.lock().backlog = overdue as f64 / OVERDUE_TOMBSTONES_MAX as f64;
+        // Such a backlog is urgent but slows no writer, so no other condition shows it.
+        let is_behind = is_hindered && overdue > OVERDUE_TOMBSTONES_MAX;
+        let outcome = if is_behind { Err("their collection waits for a slow worker") } else { Ok(()) };
+        cluster.hub.background().note_in(
+            "keeping up with tombstones",
+            Some(cluster.partitions.first),
+            outcome,
+        );
     }
 
     /// Schedules scrubs of the partitions that heartbeats name as damaged, and of those that are due in the regular
