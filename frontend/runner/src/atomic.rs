@@ -28,7 +28,7 @@ use super::draft::Draft;
 use super::program::{Halt, Program, Scope};
 use super::scout::{self, Scout, ScoutHistory};
 use super::thread::{Start, Thread};
-use super::{Failure, Pending, blocking, check_key_count, limits};
+use super::{Failure, Pending, blocking, check_key_count, limits, meter};
 
 /// The most times that a transaction begins again after a conflict, before it fails as busy.
 const RESTARTS_MAX: usize = 64;
@@ -503,7 +503,7 @@ pub fn start(reply: impl Future<Output = Result<Reply, Failure>> + Send + 'stati
 }
 
 pub(super) fn spawn(reply: BoxFuture<'static, Result<Reply, Failure>>) -> Pending {
-    let task = tokio::spawn(trace::carry(reply));
+    let task = tokio::spawn(meter::carry(trace::carry(reply)));
     // The task ends early only when the runtime shuts down.
     Pending::later(async move { task.await.unwrap_or(Err(OpError::Uncertain.into())) })
 }

@@ -16,6 +16,7 @@ pub mod atomic;
 pub mod batch;
 pub mod blocking;
 pub mod draft;
+mod meter;
 mod offload;
 mod overwrite;
 mod pending;
@@ -37,6 +38,7 @@ use std::cell::RefCell;
 use tercet_commands::{Call, CommandError, Limits, Random};
 use tercet_coordinator::Coordinator;
 
+pub use self::meter::{Meter, Metered};
 pub use self::offload::offload;
 pub use self::pending::{Failure, Pending};
 pub use self::sequence::Sequence;

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use tercet_commands::CommandError;
 use tercet_coordinator::pools::Pool;
 
-use super::Failure;
+use super::{Failure, meter};
 
 static OFFLOAD_POOL: LazyLock<Pool> = LazyLock::new(|| Pool::new(2));
 
@@ -27,5 +27,5 @@ pub(super) async fn in_pool<T: Send + 'static>(
         let _permit = permit;
         work()
     };
-    Ok(tercet_os::thread::spawn_blocking(run).await.map_err(|_| given_up())?)
+    Ok(tercet_os::thread::spawn_blocking(meter::measure(run)).await.map_err(|_| given_up())?)
 }

@@ -23,7 +23,7 @@ use super::program::Program;
 use super::receipts::Output;
 use super::squash::transactions::Squash;
 use super::squash::{Group, Kind, SizeLimits, reads};
-use super::{Failure, Pending, check_key_count, overwrite, read};
+use super::{Failure, Pending, check_key_count, meter, overwrite, read};
 
 /// The execution time above which a command that had to wait for its predecessor yields afterwards, so that
 /// other clients get their turn.
@@ -257,7 +257,7 @@ impl Sequence {
         if tokio::task::unconstrained(&mut execute).now_or_never().is_none() {
             let (is_executing, last) = oneshot::channel();
             self.last = Some(last);
-            tokio::spawn(execute.map(|()| drop(is_executing)));
+            tokio::spawn(meter::carry(execute).map(|()| drop(is_executing)));
         }
     }
 

@@ -421,3 +421,38 @@ async fn a_transaction_starts_again_if_a_field_of_a_further_key_has_expired_sinc
         assert_eq!(transaction.extend(vec![key("h")]).await, expected, "{end}");
     }
 }
+
+#[tokio::test]
+async fn time_on_a_thread_is_charged_on_every_route_and_waiting_is_not() {
+    const WORK: std::time::Duration = std::time::Duration::from_millis(10);
+    for computes in [true, false] {
+        for (only_reads, is_gathered) in [(true, false), (true, true), (false, false), (false, true)] {
+            let ((engine, coordinator), meter) = (engine(), Meter::default());
+            let used = if only_reads { KeyUse::read(key("k")) } else { KeyUse::update(key("k")) };
+            let call = Call::new([used], move |_| {
+                tercet_common::pages::spend(usize::MAX);
+                let until = meter::thread_time() + WORK;
+                match computes {
+                    true => while meter::thread_time() < until {},
+                    false => std::thread::sleep(WORK),
+                }
+                Ok(Reply::OK)
+            });
+            engine.hold();
+            let mut reply = {
+                let _metered = meter.enter();
+                match is_gathered {
+                    true => squash(&mut Sequence::default(), &coordinator, [call]).remove(0),
+                    false => start(&coordinator, call).unwrap(),
+                }
+            };
+            engine.release();
+            let reply = std::future::poll_fn(|cx| {
+                let _metered = meter.enter();
+                reply.poll_unpin(cx)
+            });
+            assert_eq!(reply.await, Ok(Reply::OK));
+            assert_eq!(meter.take() >= WORK, computes, "{only_reads}, {is_gathered}");
+        }
+    }
+}

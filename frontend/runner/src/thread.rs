@@ -9,7 +9,7 @@ use tercet_os::thread::{block_on, spawn_blocking};
 use tercet_proto::trace;
 use tokio::runtime::Handle;
 
-use crate::Failure;
+use crate::{Failure, meter};
 
 /// The locks that a program holds, or has to take, when it moves to a thread.
 pub(crate) enum Start {
@@ -46,7 +46,7 @@ impl Thread {
             }
         };
         let this = Self { runtime: Handle::current(), _place: place };
-        let ended = spawn_blocking(trace::carry_blocking(move || work(&this, start))).await;
+        let ended = spawn_blocking(trace::carry_blocking(meter::measure(move || work(&this, start)))).await;
         ended.map_err(|_| CommandError::text("ERR the command was given up"))?
     }
 

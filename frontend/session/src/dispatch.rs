@@ -325,7 +325,10 @@ impl Dispatcher {
     /// turns. The gateway must call this when it has started all the commands that it can for the
     /// moment, before it waits.
     pub fn pause(&mut self) {
-        self.session.sequence.start_gathered();
+        if self.session.sequence.has_gathered() {
+            let _metered = self.pipeline.meter.enter();
+            self.session.sequence.start_gathered();
+        }
         self.turns.pause();
     }
 
@@ -352,6 +355,7 @@ impl Dispatcher {
         Admitted { turn, footprint, weight, reservation, hold }: Admitted,
         now: Instant,
     ) {
+        let _metered = self.pipeline.meter.enter();
         self.started_at = now;
         self.session.client.started(entry.id, now);
         if matches!(entry.name, "client|info" | "client|list") {
@@ -507,6 +511,9 @@ impl Dispatcher {
             }
             _ => call.started_at.elapsed(),
         };
+        let (thread_time, written_bytes) =
+            (self.pipeline.meter.take(), self.session.sequence.take_written_bytes());
+        self.turns.finished(thread_time, written_bytes, call.started_at + took);
         if call.disposition == Disposition::Ran
             && !matches!(answer, Err(Failure::Op(_)))
             && call.entry.is_some_and(|entry| self.is_interactive(entry, call.keys, call.started_at))

@@ -17,7 +17,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use tercet_commands::{Flag, Reply};
-use tercet_runner::{Failure, Pending};
+use tercet_runner::{Failure, Meter, Pending};
 
 use super::Session;
 use super::admission::Turn;
@@ -94,6 +94,8 @@ pub struct Pipeline {
     window_max: usize,
     /// The highest number of commands in flight since the pipeline was last empty.
     peak: usize,
+    /// The time that the commands have computed on other threads.
+    pub(super) meter: Meter,
 }
 
 impl Pipeline {
@@ -106,6 +108,7 @@ impl Pipeline {
             window: WINDOW_START,
             window_max: window_max.max(1),
             peak: 0,
+            meter: Meter::default(),
         }
     }
 
@@ -195,7 +198,10 @@ impl Pipeline {
     /// The oldest command and its answer, once it is there; `None` if there is no command.
     pub fn poll_front(&mut self, cx: &mut Context<'_>) -> Poll<Option<(Call, Result<Reply, Failure>)>> {
         let polled = match self.slots.front_mut() {
-            Some(Slot { answer: Ok(pending), .. }) => Some(ready!(pending.poll_unpin(cx))),
+            Some(Slot { answer: Ok(pending), .. }) => {
+                let _metered = self.meter.enter();
+                Some(ready!(pending.poll_unpin(cx)))
+            }
             _ => None,
         };
         let Some(slot) = self.slots.pop_front() else { return Poll::Ready(None) };

@@ -1,7 +1,8 @@
 //! One client's side of admission: the cost of its commands, and the turn that it has or waits for.
 //!
 //! Only the arguments of a command are known in advance. The rest of its cost is charged to the
-//! client's next command: the bytes that it wrote, its reply, and the time that it computed.
+//! client's next command: the bytes that it wrote, its reply, and the time that it computed,
+//! on any thread.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -59,6 +60,10 @@ pub(crate) struct Turns {
     /// The time that each of the client's last two commands computed. The shorter one counts, as the thread may have
     /// been preempted.
     computed: [Duration; 2],
+    /// The cost of the time that finished commands computed on other threads, which the next command bears.
+    thread_cost: usize,
+    /// The bytes of the largest finished write for which no later write has been charged yet.
+    written_bytes: usize,
     /// The cost of further writes for which the client has already booked time with the pacer.
     booked: usize,
     /// When the wait for that booking ends, or has ended.
@@ -80,12 +85,33 @@ impl Turns {
         demand: Demand,
         now: Instant,
     ) -> Poll<Option<Arc<Turn>>> {
+        let writes = demand.writes;
+        let turn = ready!(self.poll_turn(cx, admission, demand, now));
+        self.thread_cost = 0;
+        if writes {
+            self.written_bytes = 0;
+        }
+        Poll::Ready(turn)
+    }
+
+    fn poll_turn(
+        &mut self,
+        cx: &mut Context<'_>,
+        admission: &Admission,
+        demand: Demand,
+        now: Instant,
+    ) -> Poll<Option<Arc<Turn>>> {
         let computed = self.computed[0].min(self.computed[1]).as_micros() as usize * COST_PER_MICROSECOND;
-        let replied = if demand.writes { 0 } else { self.reply_bytes / REPLY_BYTES_PER_COST };
-        let cost = COMMAND_COST.max(computed) + demand.bytes + replied;
+        let bytes = match demand.writes {
+            true => demand.bytes.max(self.written_bytes),
+            false => demand.bytes + self.reply_bytes / REPLY_BYTES_PER_COST,
+        };
+        // Time on other threads adds to no backlog and no debt, so the client waits for neither because of it.
+        let inline_cost = COMMAND_COST.max(computed) + bytes;
+        let cost = inline_cost + self.thread_cost;
         self.last_cost = cost;
         if demand.writes && self.awaited.is_none() {
-            ready!(self.poll_pacer(cx, admission, cost, demand.behind, now));
+            ready!(self.poll_pacer(cx, admission, inline_cost, demand.behind, now));
         }
         // A turn for writes covers reads too, or a mixed pipeline would queue for every command.
         let covers = |turn: &Arc<Turn>| !demand.writes || Arc::ptr_eq(&turn.gate, &admission.writes);
@@ -95,7 +121,7 @@ impl Turns {
             let is_single = unanswered == cost;
             let is_short = unanswered <= SHORT_COST && (is_single || demand.in_flight <= CROWDED_COMMANDS);
             // Debt can stop all turns until a checkpoint ends, and is not the doing of such a client.
-            if is_short || is_single && cost <= TURN_COST && admission.has_debt() {
+            if is_short || is_single && inline_cost <= TURN_COST && admission.has_debt() {
                 return Poll::Ready(None);
             }
             // Commands that wait for each other use little of a turn, and small turns come sooner.
@@ -166,6 +192,17 @@ impl Turns {
         self.computed = [self.computed[1], time];
     }
 
+    /// Records what the client's commands have computed on other threads and written, when one of them is answered. If
+    /// that is more than a turn, the client is bulk at once, because the command's delay is its own doing.
+    pub(crate) fn finished(&mut self, thread_time: Duration, written_bytes: usize, now: Instant) {
+        let thread_cost = thread_time.as_micros() as usize * COST_PER_MICROSECOND;
+        self.thread_cost += thread_cost;
+        self.written_bytes = self.written_bytes.max(written_bytes);
+        if thread_cost + written_bytes > TURN_COST {
+            self.usage.note_bulk(now);
+        }
+    }
+
     pub(crate) fn replied(&mut self, bytes: usize) {
         self.reply_bytes = bytes;
     }
@@ -196,6 +233,28 @@ mod tests {
             }
             assert_eq!(client.is_interactive(now), expected, "{bytes}, {behind}, {every_ms}");
             assert!(client.is_interactive(now + Duration::from_secs(1)));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_small_command_that_computes_or_writes_much_is_bulk_and_the_next_one_takes_a_turn() {
+        let (admission, mut cx) = (Admission::new(&Default::default()), Context::from_waker(Waker::noop()));
+        for (thread_us, written_bytes, is_bulk) in
+            [(200, 1_000, false), (50_000, 0, true), (0, 1 << 20, true)]
+        {
+            let (mut client, now) = (Turns::default(), Instant::now());
+            client.finished(Duration::from_micros(thread_us), written_bytes, now);
+            assert_eq!(client.is_interactive(now), !is_bulk, "{thread_us}, {written_bytes}");
+            for takes_turn in [is_bulk, false] {
+                let demand = Demand { writes: true, bytes: 100, ahead: 0, behind: 0, in_flight: 0 };
+                let turn = client.poll_admit(&mut cx, &admission, demand, now);
+                assert_eq!(
+                    turn.map(|turn| turn.is_some()),
+                    Poll::Ready(takes_turn),
+                    "{thread_us}, {written_bytes}"
+                );
+                client.pause();
+            }
         }
     }
 
