@@ -7,7 +7,8 @@
 //!
 //! The standby passes bytes on without parsing them, and keeps them until a resume point says that
 //! they are answered (see [`tercet_resp::handover`]). Each connection has its own window in both
-//! directions, so a slow client holds up nobody else. The windows also bound the queues.
+//! directions, so a slow client holds up nobody else. The windows also bound the queues, in which
+//! the frames of a connection that sends little overtake the others.
 //!
 //! Only the standby sees the client's socket. So it is the standby that reads ahead for a client that
 //! sends before it reads, and that disconnects one that is too slow (see [`tercet_resp::socket`]).
@@ -22,13 +23,16 @@ pub(super) mod uplink;
 mod wire;
 
 use futures_util::{Stream, stream};
+use hashbrown::HashMap;
 use tokio::sync::mpsc;
 
 /// The flow-control window of one relayed connection in each direction, in bytes. A sender stops once it has sent this
 /// many for which the receiver has not returned credit.
 const WINDOW_BYTES: usize = 256 * 1024;
-/// A batch of relay frames is closed once it has this many bytes.
+/// A batch of relay frames takes the oldest ones until it has this many bytes, and as many again of those that overtake.
 const BATCH_BYTES: usize = 256 * 1024;
+/// The number of bytes of each connection that may overtake other connections' frames in one batch.
+const OVERTAKING_BYTES: usize = 16 * 1024;
 
 /// The credit that a standby gives for a client that is gone. The standby discards that client's output, so the active
 /// frontend need not wait for it to be read.
@@ -49,18 +53,43 @@ impl Credit {
 }
 
 /// Turns a queue of relay frames into a stream of batches, each with the frames that were ready at about the same time.
-fn batches<T: prost::Message>(frames: mpsc::UnboundedReceiver<T>) -> impl Stream<Item = Vec<T>> {
-    stream::unfold(frames, |mut frames| async move {
-        let first = frames.recv().await?;
+/// `connection` returns the id of a frame's connection.
+fn batches<T: prost::Message>(
+    frames: mpsc::UnboundedReceiver<T>,
+    connection: fn(&T) -> u64,
+) -> impl Stream<Item = Vec<T>> {
+    stream::unfold((frames, Vec::new()), move |(mut frames, mut waiting)| async move {
+        if waiting.is_empty() {
+            waiting.push(frames.recv().await?);
+        }
         // Let the other connections that are ready add theirs.
         tokio::task::yield_now().await;
-        let (mut bytes, mut batch) = (first.encoded_len(), vec![first]);
-        while bytes < BATCH_BYTES
-            && let Ok(frame) = frames.try_recv()
-        {
-            bytes += frame.encoded_len();
-            batch.push(frame);
-        }
-        Some((batch, frames))
+        waiting.extend(std::iter::from_fn(|| frames.try_recv().ok()));
+        let (batch, waiting) = split_batch(waiting, connection);
+        Some((batch, (frames, waiting)))
     })
+}
+
+/// Splits the waiting frames into the next batch and the rest, and keeps the order of each connection's frames.
+///
+/// A batch begins with the oldest frames, so that none starves. It also takes the first few bytes of every connection,
+/// because a light one would otherwise wait behind a window of each bulk one.
+fn split_batch<T: prost::Message>(mut batch: Vec<T>, connection: fn(&T) -> u64) -> (Vec<T>, Vec<T>) {
+    let (mut oldest, mut bytes) = (0, 0);
+    while oldest < batch.len() && bytes < BATCH_BYTES {
+        bytes += batch[oldest].encoded_len();
+        oldest += 1;
+    }
+    let (mut rest, mut seen, mut overtaking) = (Vec::new(), HashMap::<u64, usize>::new(), 0);
+    for frame in batch.split_off(oldest) {
+        let (len, own) = (frame.encoded_len(), seen.entry(connection(&frame)).or_default());
+        *own += len;
+        if *own <= OVERTAKING_BYTES && overtaking < BATCH_BYTES {
+            overtaking += len;
+            batch.push(frame);
+        } else {
+            rest.push(frame);
+        }
+    }
+    (batch, rest)
 }

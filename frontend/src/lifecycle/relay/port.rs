@@ -64,7 +64,7 @@ pub(in crate::lifecycle) fn serve(
             }
         }
     });
-    super::batches(queue).map(|frames| OutputBatch { frames })
+    super::batches(queue, |frame: &Output| frame.connection).map(|frames| OutputBatch { frames })
 }
 
 /// The data that the standby has sent for one connection.

@@ -1,13 +1,15 @@
-//! Tests of which HTTP subrequests are sent again, and what their clients are told.
+//! Tests of which HTTP subrequests are sent again, and what their clients are told, and of the order of frames.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::Request;
+use futures_util::StreamExt;
 use tercet_config::Config;
 use tercet_coordinator::OpError;
 use tercet_coordinator::gated::{GatedEngine, engine};
 use tercet_coordinator::shards::OwnShard;
+use tercet_proto::frontends::Output;
 use tercet_rest::subrequest::{Envelope, Forwarder, MISDIRECTED, Subrequest, SubrequestContext};
 use tercet_session::command::table::TABLE;
 use tercet_session::gateway::Gateway;
@@ -68,4 +70,19 @@ async fn a_refusal_after_a_lost_answer_is_uncertain() {
         };
         assert_eq!(shared.deliver(&envelope).await.map(|response| response.status().as_u16()), expected);
     }
+}
+
+#[tokio::test]
+async fn a_light_connection_overtakes_bulk_ones_and_no_frame_overtakes_its_own_connection() {
+    let (frames, queue) = tokio::sync::mpsc::unbounded_channel();
+    for (connection, len) in
+        [(1, super::BATCH_BYTES), (2, super::BATCH_BYTES), (2, 1), (3, super::BATCH_BYTES), (4, 1), (4, 2)]
+    {
+        frames.send(Output { connection, data: vec![0_u8; len].into(), ..Output::default() }).unwrap();
+    }
+    drop(frames);
+    let describe = |frame: &Output| (frame.connection, frame.data.len().min(9));
+    let batches = super::batches(queue, |frame: &Output| frame.connection);
+    let batches: Vec<_> = batches.map(|batch| Vec::from_iter(batch.iter().map(describe))).collect().await;
+    assert_eq!(batches, [vec![(1, 9), (4, 1), (4, 2)], vec![(2, 9), (2, 1)], vec![(3, 9)]]);
 }

@@ -32,7 +32,8 @@ impl Uplink {
     pub(in crate::lifecycle) async fn connect(peer: Peer, keeps_receipts: bool) -> Result<Arc<Self>, Status> {
         let (frames, queue) = mpsc::unbounded_channel();
         let lost = CancellationToken::new();
-        let batches = super::batches(queue).map(|frames| InputBatch { frames });
+        let batches =
+            super::batches(queue, |frame: &Input| frame.connection).map(|frames| InputBatch { frames });
         let batches = batches.take_until(lost.clone().cancelled_owned());
         let replies = in_time(peer.client().relay(peer.request(batches))).await?.into_inner();
         peer.echo().await?;
