@@ -3,24 +3,36 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::Parser;
 use clap::builder::PossibleValuesParser;
+use clap::{Parser, ValueEnum};
 
 use crate::rows::{ROWS, Row, Settings};
 use crate::sample::Span;
 use crate::systems::Kind;
 
 /// A way to set Tercet up for the lasting rows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Setup {
     /// `tercet up` with its defaults
     Defaults,
+    /// The defaults, and an archive
+    Archive,
     /// Three workers, three frontends, an archive, and TLS between the parts
     Production,
 }
 
+impl Setup {
+    fn kind(self) -> Kind {
+        match self {
+            Self::Defaults => Kind::Tercet4,
+            Self::Archive => Kind::Archiving,
+            Self::Production => Kind::Production,
+        }
+    }
+}
+
 /// A size of the data in the row `many`, before `--scale` is applied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Size {
     /// One million keys
     Small,
@@ -43,6 +55,7 @@ Examples:
   cargo run --release -p tercet-bench -- --only sessions,cache --seconds 600 --timeline timeline.csv
   cargo run --release -p tercet-bench -- --only load,ycsb-b --setups production --keys 10000000
   cargo run --release -p tercet-bench -- --only many --sizes small --skip restore
+  cargo run --release -p tercet-bench -- --only many --sizes small --setups archive --workloads backup,bulk,flush,replacement
   cargo run --release -p tercet-bench -- --only soak --seconds 5400 --keys 100000 --timeline soak.csv
   cargo run --release -p tercet-bench -- --only applications --delay-ms 1 --json bench.json
   cargo run --release -p tercet-bench -- --list"
@@ -135,14 +148,13 @@ impl Args {
 
     /// The systems that take turns in the lasting rows.
     pub(crate) fn lasting_systems(&self) -> Vec<Kind> {
-        let all = [(Setup::Defaults, Kind::Tercet4), (Setup::Production, Kind::Production)];
-        let wanted = all.into_iter().filter(|(setup, _)| self.setups.contains(setup));
-        wanted.map(|(_, kind)| kind).chain((!self.no_redis).then_some(Kind::Redis)).collect()
+        let wanted = Setup::value_variants().iter().filter(|setup| self.setups.contains(setup));
+        wanted.map(|setup| setup.kind()).chain((!self.no_redis).then_some(Kind::Redis)).collect()
     }
 
-    /// Returns whether `--setups` names the production setup first.
-    pub(crate) fn prefers_production(&self) -> bool {
-        self.setups.first() == Some(&Setup::Production)
+    /// Returns the setup that `--setups` names first.
+    pub(crate) fn first_setup(&self) -> Kind {
+        self.setups.first().map_or(Kind::Tercet4, |setup| setup.kind())
     }
 
     pub(crate) fn wants(&self, workload: &str) -> bool {
@@ -194,7 +206,8 @@ mod tests {
         let (all, some) =
             (parse("").unwrap(), parse("--no-redis --setups production --sizes large").unwrap());
         assert_eq!(some.lasting_systems(), [Kind::Production]);
-        assert!(some.prefers_production() && !all.prefers_production());
+        assert_eq!([some.first_setup(), all.first_setup()], [Kind::Production, Kind::Tercet4]);
+        assert_eq!(parse("--setups archive,defaults").unwrap().first_setup(), Kind::Archiving);
         assert_eq!((all.sizes, some.sizes), (vec![Size::Small, Size::Large], vec![Size::Large]));
     }
 

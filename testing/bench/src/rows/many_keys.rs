@@ -2,6 +2,8 @@
 //!
 //! Storing the keys takes long, so all steps of a size share one cluster. A step that fails is noted in the report, and
 //! the next step still runs.
+//!
+//! Steady clients should not feel the [`EVENTS`]: their p99 has a target, and none of their commands may fail.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -10,12 +12,14 @@ use std::time::Duration;
 use super::lasting::{Lasting, settle};
 use super::{Bench, Report, STEADY_RATE, Timeline, WORKERS, upkeep};
 use crate::cli::Size;
+use crate::figure::Figure;
 use crate::figure::Target::{AtLeast, AtMost};
 use crate::load::steady::{Plan, Steady};
 use crate::load::traffic::HALF_SET;
 use crate::load::work::{Popularity, Work};
 use crate::load::{self, FILL_DEADLINE, Load};
 use crate::sample::{Series, Span};
+use crate::systems::Kind;
 use crate::systems::tercet::Tercet;
 
 const FRONTENDS: u16 = 2;
@@ -40,9 +44,43 @@ const HIGH_P99: &str = "ms (p99, 9th decile)";
 /// The steps that share a cluster. `bulk` loads another database, and `flush` flushes that.
 const STEPS: [&str; 10] =
     ["disk", "rates", "dbsize", "nothing", "backup", "bulk", "flush", "failover", "restart", "replacement"];
+/// The steps whose [`HIGH_P99`] is compared with that of the step `nothing`.
+const EVENTS: [&str; 4] = ["backup", "bulk", "flush", "replacement"];
+/// The target for the [`HIGH_P99`] of the step `nothing`.
+const QUIET_MS_MAX: f64 = 12.0;
+/// During an event, the [`HIGH_P99`] may be this many times that of the step `nothing`, or [`UNFELT_MS`] if that is more.
+const SLOWDOWN_MAX: f64 = 3.0;
+const UNFELT_MS: f64 = 50.0;
 
 fn label(step: &str, keys: u64) -> String {
     format!("{step}, {keys} keys")
+}
+
+/// Whether a step runs: because it is wanted, or because a wanted step needs its data or is compared with it.
+fn is_needed(step: &str, wants: impl Fn(&str) -> bool) -> bool {
+    let dependents: &[&str] = match step {
+        "nothing" => &EVENTS,
+        "backup" => &["restore"],
+        "bulk" => &["flush"],
+        _ => &[],
+    };
+    wants(step) || dependents.iter().copied().any(wants)
+}
+
+/// Adds the ratio of the steady clients' p99 to its limit, for the quiet cluster and for each event that was measured.
+fn judge_events(keys: u64, report: &mut Report) {
+    let Some(quiet) = report.find(&label("nothing", keys), HIGH_P99) else { return };
+    let limit = |name: String, of: fn(f64) -> f64| {
+        Figure::new(name, HIGH_P99, quiet.values.iter().copied().map(of).collect())
+    };
+    report.ratio(&quiet, &limit(format!("{QUIET_MS_MAX} ms"), |_| QUIET_MS_MAX), Some(AtMost(1.0)));
+    let name = format!("{SLOWDOWN_MAX} × nothing, or {UNFELT_MS} ms");
+    let allowed = limit(name, |quiet_ms| (SLOWDOWN_MAX * quiet_ms).max(UNFELT_MS));
+    for step in EVENTS {
+        if let Some(during) = report.find(&label(step, keys), HIGH_P99) {
+            report.ratio(&during, &allowed, Some(AtMost(1.0)));
+        }
+    }
 }
 
 impl Bench<'_> {
@@ -52,9 +90,7 @@ impl Bench<'_> {
             let keys = self.keys_of(size);
             let outcome = Box::pin(self.measure_size(keys, report)).await;
             report.note(&format!("{keys} keys"), outcome);
-            for step in ["backup", "bulk", "flush", "replacement"] {
-                report.compare(&label(step, keys), &label("nothing", keys), HIGH_P99, None);
-            }
+            judge_events(keys, report);
         }
         let mut compare = |step, unit, target| {
             let [large, small] = [Size::Large, Size::Small].map(|size| label(step, self.keys_of(size)));
@@ -70,17 +106,17 @@ impl Bench<'_> {
         self.settings.scaled(if size == Size::Small { 1_000_000 } else { 10_000_000 })
     }
 
-    /// Returns the number of keys that clients use after the load. That number is the same at both sizes.
+    /// Returns the number of keys that the rates with a warm cache use. That number is the same at both sizes.
     fn working_set(&self) -> u64 {
         self.keys_of(Size::Small)
     }
 
     async fn start_cluster(&self) -> anyhow::Result<Tercet> {
-        match self.args.prefers_production() {
-            true => Tercet::production(self.place, WORKERS, FRONTENDS).await,
-            false => {
-                Tercet::start_with(self.place, WORKERS, &[&format!("--frontends={FRONTENDS}")], &[]).await
-            }
+        let frontends = format!("--frontends={FRONTENDS}");
+        match self.args.first_setup() {
+            Kind::Production => Tercet::production(self.place, WORKERS, FRONTENDS).await,
+            Kind::Archiving => Tercet::archiving(self.place, WORKERS, &[&frontends]).await,
+            _ => Tercet::start_with(self.place, WORKERS, &[&frontends], &[]).await,
         }
     }
 
@@ -90,9 +126,7 @@ impl Bench<'_> {
         let mut tercet = self.start_cluster().await?;
         self.store(&tercet, keys, report).await?;
         for step in STEPS {
-            let is_needed =
-                step == "backup" && self.args.wants("restore") || step == "bulk" && self.args.wants("flush");
-            if self.args.wants(step) || is_needed {
+            if is_needed(step, |step| self.args.wants(step)) {
                 self.progress.say(&label(step, keys));
                 let outcome = Box::pin(self.take_step(step, &mut tercet, keys, &backup, report)).await;
                 report.note(&label(step, keys), outcome);
@@ -160,7 +194,13 @@ impl Bench<'_> {
                     settle(&tercet.pids().await?).await?;
                 }
             }
-            _ => self.beside_clients(step, tercet, name, backup, report).await?,
+            _ => {
+                if step == "nothing" {
+                    // Work that is left from the load would raise this p99, and with it the events' limit.
+                    report.note("waiting for a quiet cluster", tercet.rest().await);
+                }
+                self.beside_clients(step, tercet, keys, backup, report).await?;
+            }
         }
         Ok(())
     }
@@ -179,18 +219,19 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// Times the event of a step while steady clients use the standby, and reports what those clients saw.
+    /// Times the event of a step while steady clients use all keys through the standby, and reports what those clients saw.
     async fn beside_clients(
         &self,
         step: &str,
         tercet: &Tercet,
-        name: &str,
+        keys: u64,
         backup: &Path,
         report: &mut Report,
     ) -> anyhow::Result<()> {
+        let name = &label(step, keys);
         let [active, standby] = tercet.up.active_and_standby().await?;
         let (frontends, rate) = (vec![standby.address], self.settings.rate.unwrap_or(STEADY_RATE));
-        let clients = Steady::start(Plan { frontends, cycle: HALF_SET, keys: self.working_set(), rate });
+        let clients = Steady::start(Plan { frontends, cycle: HALF_SET, keys, rate });
         let event = async {
             if step == "nothing" {
                 tokio::time::sleep(QUIET).await;
@@ -199,7 +240,7 @@ impl Bench<'_> {
             tokio::time::sleep(BEFORE).await;
             let took = match step {
                 "backup" => upkeep::transfer(tercet, "backup", backup).await,
-                "bulk" => upkeep::load_other_database(active.address, self.working_set() / 4).await,
+                "bulk" => upkeep::load_other_database(active.address, keys / 4).await,
                 "flush" => upkeep::flush_other_database(active.address).await,
                 "failover" => upkeep::fail_over(tercet, &active.name, standby.address).await,
                 _ => upkeep::replace_worker(tercet).await,
@@ -215,12 +256,17 @@ impl Bench<'_> {
         if let Some(p99) = ninth_decile(p99s) {
             report.add(name, HIGH_P99, p99.as_secs_f64() * 1e3);
         }
-        report.clients(name, clients.finish().await.0);
+        let seen = clients.finish().await.0;
+        let failures = seen.failures;
+        report.clients(name, seen);
         if step == "failover" {
             tercet.up.node("start", &active.name).await?;
-        } else if matches!(step, "backup" | "bulk" | "flush") {
+            return Ok(());
+        }
+        if matches!(step, "backup" | "bulk" | "flush") {
             settle(&tercet.pids().await?).await?;
         }
+        anyhow::ensure!(failures == 0, "{failures} commands of the steady clients failed");
         Ok(())
     }
 }
@@ -246,6 +292,30 @@ fn ninth_decile(mut times: Vec<Duration>) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_event_may_triple_the_quiet_p99_or_raise_it_to_50_ms() {
+        let verdicts = |p99s: [f64; 3]| {
+            let mut report = Report::default();
+            for (step, ms) in ["nothing", "backup", "flush"].into_iter().zip(p99s) {
+                report.add(&label(step, 7), HIGH_P99, ms);
+            }
+            judge_events(7, &mut report);
+            Vec::from_iter(report.ratios.iter().filter_map(|ratio| ratio.reached))
+        };
+        assert_eq!(verdicts([10.0, 50.0, 51.0]), [true, true, false]);
+        assert_eq!(verdicts([30.0, 90.0, 91.0]), [false, true, false]);
+    }
+
+    #[test]
+    fn an_event_brings_along_only_the_steps_that_it_needs() {
+        let steps = |wanted: &str| {
+            Vec::from_iter(STEPS.into_iter().filter(|step| is_needed(step, |name| name == wanted)))
+        };
+        assert_eq!(steps("flush"), ["nothing", "bulk", "flush"]);
+        assert_eq!(steps("replacement"), ["nothing", "replacement"]);
+        assert_eq!(steps("restore"), ["backup"]);
+    }
 
     #[test]
     fn the_ninth_decile_leaves_out_the_worst_tenth() {

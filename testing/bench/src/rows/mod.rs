@@ -84,7 +84,7 @@ pub(crate) const ROWS: &[Row] = &[
     Row { name: "applications", says: "common workloads, 32 clients", does: Does::Applications(&[Kind::Tercet4, Kind::Redis, Kind::RedisTrio], [AtLeast(0.3), AtLeast(0.5)]) },
     Row { name: "archive", says: "the same with an archive, to without", does: Does::Applications(&[Kind::Archiving, Kind::Tercet4], [AtLeast(0.85); 2]) },
     Row { name: "followers", says: "the same with a Redis follower, to without; the lag of a second Tercet", does: Does::Followers(AtLeast(0.85)) },
-    Row { name: "many", says: "ten million keys against one million", does: Does::ManyKeys },
+    Row { name: "many", says: "ten million keys against one million; what clients feel of routine events", does: Does::ManyKeys },
     Row { name: "listings", says: "SCAN, DBSIZE, an index build and a backup beside a bulk load, to without", does: Does::Listings(AtLeast(0.25)) },
     Row { name: "standby", says: "SET, GET and pipelined MULTI through a standby", does: Does::Standby(Standby::Rate(AtLeast(0.8))) },
     Row { name: "failover-kill", says: "the pause when the active frontend is killed", does: Does::Standby(Standby::Pause(Failover::Kill, 2_000.0)) },
@@ -235,11 +235,14 @@ impl Report {
         }
     }
 
+    /// Returns a copy of a figure, if it was measured.
+    fn find(&self, name: &str, unit: &str) -> Option<Figure> {
+        self.figures.iter().find(|figure| figure.name == name && figure.unit == unit).cloned()
+    }
+
     /// Adds the ratio of two figures, if both were measured.
     fn compare(&mut self, of: &str, to: &str, unit: &str, target: Option<Target>) {
-        let find =
-            |name| self.figures.iter().find(|figure| figure.name == name && figure.unit == unit).cloned();
-        if let (Some(of), Some(to)) = (find(of), find(to)) {
+        if let (Some(of), Some(to)) = (self.find(of, unit), self.find(to, unit)) {
             self.ratio(&of, &to, target);
         }
     }

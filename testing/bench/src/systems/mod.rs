@@ -89,7 +89,9 @@ impl System {
             Kind::Production => {
                 Some(Self::Tercet(Tercet::production(place, 3, 3).await?.delayed(place).await?))
             }
-            Kind::Archiving => Some(Self::Tercet(Tercet::archiving(place, 4).await?.delayed(place).await?)),
+            Kind::Archiving => {
+                Some(Self::Tercet(Tercet::archiving(place, 4, &[]).await?.delayed(place).await?))
+            }
             Kind::Followed => Box::pin(Tercet::followed(place, 4)).await?.map(Self::Tercet),
             Kind::Redis => Redis::start(place, 0)?.map(Self::Redis),
             Kind::RedisTrio => Redis::start(place, 2)?.map(Self::Redis),

@@ -73,10 +73,14 @@ impl Tercet {
         Ok(tercet)
     }
 
-    pub(super) async fn archiving(place: &Place, workers: u16) -> anyhow::Result<Self> {
+    /// Starts a cluster with an archive on the same disk, and with these further flags for `tercet up`.
+    pub(crate) async fn archiving(place: &Place, workers: u16, flags: &[&str]) -> anyhow::Result<Self> {
         let archive = tempfile::tempdir_in(&place.dir)?;
-        let flag = format!("--archive={}", archive.path().display());
-        let tercet = Self::start_with(place, workers, &[&flag], &[]).await?;
+        let path = archive.path().display().to_string();
+        let flag = format!("--archive={path}");
+        let mut tercet = Self::start_with(place, workers, &[flags, &[&flag]].concat(), &[]).await?;
+        // A restart repeats the variables, but not the flags.
+        tercet.up.env.push(("TERCET_ARCHIVE".to_owned(), path));
         Ok(Self { archive: Some(archive), ..tercet })
     }
 
