@@ -10,7 +10,7 @@ use crate::rows::{ROWS, Row, Settings};
 use crate::sample::Span;
 use crate::systems::Kind;
 
-/// A way to set Tercet up for the lasting rows.
+/// A system that the lasting rows can measure beside one Redis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Setup {
     /// `tercet up` with its defaults
@@ -19,6 +19,8 @@ enum Setup {
     Archive,
     /// Three workers, three frontends, an archive, and TLS between the parts
     Production,
+    /// Redis with two replicas, whose clients wait for two disks with WAITAOF. It needs Redis 7.2 or later
+    RedisTrio,
 }
 
 impl Setup {
@@ -27,6 +29,7 @@ impl Setup {
             Self::Defaults => Kind::Tercet4,
             Self::Archive => Kind::Archiving,
             Self::Production => Kind::Production,
+            Self::RedisTrio => Kind::RedisTrio,
         }
     }
 }
@@ -54,6 +57,7 @@ Examples:
   cargo run --release -p tercet-bench
   cargo run --release -p tercet-bench -- --only sessions,cache --seconds 600 --timeline timeline.csv
   cargo run --release -p tercet-bench -- --only load,ycsb-b --setups production --keys 10000000
+  cargo run --release -p tercet-bench -- --only load,even,ycsb-a,counters,queues,sessions --setups defaults,redis-trio
   cargo run --release -p tercet-bench -- --only many --sizes small --skip restore
   cargo run --release -p tercet-bench -- --only many --sizes small --setups archive --workloads backup,bulk,flush,replacement
   cargo run --release -p tercet-bench -- --only soak --seconds 5400 --keys 100000 --timeline soak.csv
@@ -74,7 +78,7 @@ pub(crate) struct Args {
     /// Keys that are stored and worked on
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) keys: u64,
-    /// The setups of Tercet that the lasting rows measure. The row many takes the first
+    /// The setups that the lasting rows measure. The row many takes the first one of Tercet
     #[arg(long, value_name = "SETUP,…", value_delimiter = ',', default_value = "defaults,production")]
     setups: Vec<Setup>,
     /// The sizes that the row many measures
@@ -87,10 +91,10 @@ pub(crate) struct Args {
     /// Leave out these workloads
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     skip: Vec<String>,
-    /// Leave Redis out of the lasting rows
+    /// Leave the single Redis out of the lasting rows
     #[arg(long)]
     no_redis: bool,
-    /// Leave out Redis with two replicas
+    /// Leave Redis with two replicas out of the row applications
     #[arg(long)]
     pub(crate) no_redis_trio: bool,
     /// Add this to the round trip to workers and to Redis's replicas, in rows that compare systems
@@ -152,9 +156,9 @@ impl Args {
         wanted.map(|setup| setup.kind()).chain((!self.no_redis).then_some(Kind::Redis)).collect()
     }
 
-    /// Returns the setup that `--setups` names first.
+    /// Returns the setup of Tercet that `--setups` names first.
     pub(crate) fn first_setup(&self) -> Kind {
-        self.setups.first().map_or(Kind::Tercet4, |setup| setup.kind())
+        self.setups.iter().map(|setup| setup.kind()).find(|kind| !kind.is_redis()).unwrap_or(Kind::Tercet4)
     }
 
     pub(crate) fn wants(&self, workload: &str) -> bool {
@@ -207,7 +211,9 @@ mod tests {
             (parse("").unwrap(), parse("--no-redis --setups production --sizes large").unwrap());
         assert_eq!(some.lasting_systems(), [Kind::Production]);
         assert_eq!([some.first_setup(), all.first_setup()], [Kind::Production, Kind::Tercet4]);
-        assert_eq!(parse("--setups archive,defaults").unwrap().first_setup(), Kind::Archiving);
+        let with_trio = parse("--setups redis-trio,archive").unwrap();
+        assert_eq!(with_trio.lasting_systems(), [Kind::Archiving, Kind::RedisTrio, Kind::Redis]);
+        assert_eq!(with_trio.first_setup(), Kind::Archiving);
         assert_eq!((all.sizes, some.sizes), (vec![Size::Small, Size::Large], vec![Size::Large]));
     }
 

@@ -109,6 +109,8 @@ async fn measure(args: &Args) -> anyhow::Result<ExitCode> {
     }
     let ended = bench.end_all_but(&[]).await;
     progress.finish();
+    let mean = rows::mean_to_trio(&reports, &args.lasting_systems());
+    reports.extend(mean);
     show(&machine, &reports);
     if let Some(path) = &args.json {
         let document = serde_json::json!({ "machine": machine, "settings": settings, "delay_ms": args.delay_ms, "rows": reports });

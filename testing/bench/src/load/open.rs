@@ -27,7 +27,7 @@ use tokio::task::JoinSet;
 
 use super::client::READ_BYTES;
 use super::wire::{Reply, Scan, scan};
-use super::work::{Source, Work};
+use super::work::{Source, Work, append_wait, is_get};
 use super::{DRAIN_DEADLINE, INTERVAL, Sections};
 use crate::sample::{Series, Span};
 
@@ -122,7 +122,14 @@ async fn run(at: SocketAddr, work: Work, offer: Offer) -> anyhow::Result<Series>
     let (mut all, sections) = (JoinSet::new(), Arc::new(Mutex::new(Sections::default())));
     let deadline = tokio::time::Instant::from_std(schedule.due(schedule.total) + DRAIN_DEADLINE);
     for (connection, stream) in readers.into_iter().enumerate() {
-        all.spawn(read(schedule, connection as u64, stream, deadline, sections.clone()));
+        all.spawn(read(
+            schedule,
+            connection as u64,
+            work.waits_for_replica,
+            stream,
+            deadline,
+            sections.clone(),
+        ));
     }
     let mut lost = None;
     while let Some(ended) = all.join_next().await {
@@ -157,7 +164,11 @@ fn send(
         let mut waits = false;
         for sender in &mut senders {
             waits |= !sender.send(schedule, due, |out, key| {
+                let start = out.len();
                 source.next(out, key, &mut rng);
+                if work.waits_for_replica && !is_get(&out[start..]) {
+                    append_wait(out);
+                }
             })?;
         }
         if due == schedule.total && !waits {
@@ -226,10 +237,12 @@ impl Sender {
     }
 }
 
-/// Reads the answers of one connection, in the order of its commands. Each interval is a section.
+/// Reads the answers of one connection, in the order of its commands. Each interval is a section. With
+/// `waits_for_replica`, the answer to a SET is the reply to the WAITAOF that follows it.
 async fn read(
     schedule: Schedule,
     connection: u64,
+    waits_for_replica: bool,
     mut stream: TcpStream,
     deadline: tokio::time::Instant,
     sections: Arc<Mutex<Sections>>,
@@ -243,6 +256,10 @@ async fn read(
         ensure!(received > 0, "the server closed the connection");
         let (now, mut sections) = (Instant::now(), sections.lock().unwrap_or_else(PoisonError::into_inner));
         while let Scan::Whole(reply, length) = scan(&input)? {
+            if waits_for_replica && input.starts_with(b"+OK") {
+                input.advance(length);
+                continue;
+            }
             let number = schedule.number(connection, k).context("an answer to nothing")?;
             let due = schedule.due(number);
             let since_warm_up = now.saturating_duration_since(schedule.due(schedule.first));

@@ -76,7 +76,7 @@ pub(crate) struct Work {
     pub(crate) value_bytes: usize,
     /// Keys are drawn from so many, evenly unless the command says otherwise.
     pub(crate) keys: u64,
-    /// Whether a template's writes are followed by WAITAOF for two copies.
+    /// Whether writes are followed by WAITAOF for two copies, and count only when that is answered.
     pub(crate) waits_for_replica: bool,
 }
 
@@ -176,6 +176,16 @@ impl Source {
     }
 }
 
+/// Whether this encoded command of a [`Source`] is a GET, which needs no WAITAOF.
+pub(super) fn is_get(command: &[u8]) -> bool {
+    command.starts_with(b"*2\r\n$3\r\nGET\r\n")
+}
+
+/// Appends a command that Redis answers once the connection's earlier writes are on its own disk and on a replica's.
+pub(super) fn append_wait(out: &mut Vec<u8>) {
+    append(out, &["WAITAOF", "1", "1", "0"]);
+}
+
 /// Letters and digits, which no database can compress much.
 pub(crate) fn random_text(rng: &mut impl Rng, bytes: usize) -> Vec<u8> {
     const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_-";
@@ -209,6 +219,7 @@ mod tests {
         let of = |command| next(&Source::endless(Work { keys: 1, ..Work::new(command, 1, 1, 8) })).unwrap();
         assert_eq!(of(Command::Get), "*2\r\n$3\r\nGET\r\n$4\r\nv8:0\r\n");
         let set = of(Command::Set);
+        assert!(is_get(of(Command::Get).as_bytes()) && !is_get(set.as_bytes()));
         assert!(set.starts_with("*3\r\n$3\r\nSET\r\n$4\r\nv8:0\r\n$8\r\n") && set.len() == 37, "{set}");
     }
 

@@ -8,7 +8,7 @@ use tercet_harness::tools::is_installed;
 
 use super::applications::run_library;
 use super::{Bench, CLIENTS, Report, Timeline};
-use crate::figure::Target;
+use crate::figure::{Figure, Target};
 use crate::load::open::{self, Offer};
 use crate::load::work::{Command, Popularity, Work};
 use crate::load::{self, FILL_DEADLINE, Load, bullmq};
@@ -31,6 +31,9 @@ const IDLE_DEADLINE: Duration = Duration::from_secs(360);
 const SETTLE_DEADLINE: Duration = Duration::from_secs(30);
 const RATE: &str = "1/s";
 const P99: &str = "ms (p99)";
+/// The rows whose geometric mean is compared with that of [`Kind::RedisTrio`].
+const MEAN_ROWS: [&str; 6] = ["load", "even", "ycsb-a", "counters", "queues", "sessions"];
+const MEAN_TARGET: Target = Target::AtLeast(0.7);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lasting {
@@ -77,7 +80,7 @@ impl Lasting {
 }
 
 impl Bench<'_> {
-    /// `target` is for the ratio to Redis: that of the p99 for [`Lasting::Paced`], and otherwise that of the rate.
+    /// `target` is for the ratio to one Redis: that of the p99 for [`Lasting::Paced`], and otherwise that of the rate.
     pub(super) async fn lasting(
         &mut self,
         row: Lasting,
@@ -89,7 +92,11 @@ impl Bench<'_> {
             report.skipped.push("Node.js is not installed".to_owned());
             return Ok(());
         }
-        let kinds = self.args.lasting_systems();
+        let mut kinds = self.args.lasting_systems();
+        if row == Lasting::BullMq && kinds.contains(&Kind::RedisTrio) {
+            report.skipped.push(format!("{}: BullMQ does not send WAITAOF", Kind::RedisTrio.name()));
+            kinds.retain(|kind| *kind != Kind::RedisTrio);
+        }
         for round in 1..=self.settings.rounds {
             if row == Lasting::Load {
                 self.end_all_but(&[]).await?;
@@ -109,8 +116,9 @@ impl Bench<'_> {
             }
         }
         let unit = if row == Lasting::Paced { P99 } else { RATE };
-        for kind in kinds.into_iter().filter(|kind| *kind != Kind::Redis) {
+        for kind in kinds.into_iter().filter(|kind| !kind.is_redis()) {
             report.compare(kind.name(), Kind::Redis.name(), unit, target);
+            report.compare(kind.name(), Kind::RedisTrio.name(), unit, None);
         }
         Ok(())
     }
@@ -142,7 +150,7 @@ impl Bench<'_> {
         settle(&pids).await?;
         system.check_durable().await?;
 
-        let work = || row.work(self.settings.keys);
+        let work = || Work { waits_for_replica: kind == Kind::RedisTrio, ..row.work(self.settings.keys) };
         let (lasting, before) = (self.settings.span.lasting, pids.cpu()?);
         let series = match row {
             Lasting::Load => Load::start_in_order(at, work())?.record(FILL_DEADLINE).await?,
@@ -191,6 +199,29 @@ impl Bench<'_> {
     }
 }
 
+/// Compares each Tercet among `kinds` with [`Kind::RedisTrio`], by the geometric mean of its rates in the [`MEAN_ROWS`].
+/// Returns `None` unless `reports` have the trio's rate for all those rows.
+pub(crate) fn mean_to_trio(reports: &[Report], kinds: &[Kind]) -> Option<Report> {
+    let mean = |kind: Kind| -> Option<Figure> {
+        let mut rates = Vec::new();
+        for row in MEAN_ROWS {
+            rates.push(reports.iter().find(|report| report.row == row)?.find(kind.name(), RATE)?.values);
+        }
+        let rounds = rates.iter().map(Vec::len).min()?;
+        let of_round = |round: usize| {
+            (rates.iter().map(|values| values[round].ln()).sum::<f64>() / rates.len() as f64).exp()
+        };
+        Some(Figure::new(kind.name(), RATE, (0..rounds).map(of_round).collect()))
+    };
+    let trio = mean(Kind::RedisTrio)?;
+    let says = "the geometric mean of load, even, ycsb-a, counters, queues and sessions";
+    let mut report = Report { row: "mean", says, ..Report::default() };
+    for ours in kinds.iter().copied().filter(|kind| !kind.is_redis()).filter_map(mean) {
+        report.ratio(&ours, &trio, Some(MEAN_TARGET));
+    }
+    Some(report)
+}
+
 /// A number from `INFO memory`.
 async fn memory(system: &System, field: &str) -> anyhow::Result<u64> {
     let text = load::info(system.resp(), "memory", field).await?;
@@ -221,4 +252,24 @@ async fn until_idle(pids: &Pids, deadline: Duration) -> anyhow::Result<bool> {
         }
     }
     Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_mean_to_the_trio_is_geometric_and_needs_all_its_rows() {
+        let kinds = [Kind::Tercet4, Kind::RedisTrio];
+        let reports = MEAN_ROWS.map(|row| {
+            let mut report = Report { row, ..Report::default() };
+            report.add(Kind::Tercet4.name(), RATE, if row == "load" { 1.0 } else { 64.0 });
+            report.add(Kind::RedisTrio.name(), RATE, 64.0);
+            report
+        });
+        let ratios = mean_to_trio(&reports, &kinds).unwrap().ratios;
+        let [mean] = &ratios[..] else { panic!("{ratios:?}") };
+        assert!((mean.ratio.median - 0.5).abs() < 1e-9 && mean.reached == Some(false), "{mean:?}");
+        assert!(mean_to_trio(&reports[1..], &kinds).is_none());
+    }
 }

@@ -19,6 +19,7 @@ use serde::Serialize;
 use tercet_harness::progress::Progress;
 
 use self::lasting::Lasting;
+pub(crate) use self::lasting::mean_to_trio;
 use self::search::Search;
 use self::standby::{Failover, Standby};
 use crate::cli::Args;
@@ -361,7 +362,7 @@ impl Bench<'_> {
         }
         let there = self.running.contains_key(&kind);
         if !there {
-            report.skipped.push(format!("{} is not installed", kind.name()));
+            report.skipped.push(kind.absence());
         }
         Ok(there)
     }

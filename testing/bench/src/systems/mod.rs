@@ -58,6 +58,21 @@ impl Kind {
             Self::RedisTrio => "Redis 7.2 trio, WAITAOF",
         }
     }
+
+    pub(crate) fn is_redis(self) -> bool {
+        matches!(self, Self::Redis | Self::RedisTrio)
+    }
+
+    /// Returns the reason why [`System::start`] has found no system of this kind.
+    pub(crate) fn absence(self) -> String {
+        let why = match self {
+            Self::RedisTrio => {
+                "WAITAOF needs Redis 7.2 or later, but the redis-server on the PATH is older or missing"
+            }
+            _ => "redis-server is not installed",
+        };
+        format!("{}: {why}", self.name())
+    }
 }
 
 /// Where systems are started, and with which programs.
