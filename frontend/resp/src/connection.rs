@@ -40,7 +40,7 @@ use tercet_session::pipeline::Call;
 use tokio::time::Sleep;
 
 use self::moving::Moving;
-use super::output::{Output, is_overdrawn};
+use super::output::{Output, can_fit, is_overdrawn};
 use super::push::{Pusher, send_before_reply};
 use super::scanner::{Limits, Scanner};
 use super::socket::{PIPELINE_TOO_LONG, READ_BYTES, Transport, read_into};
@@ -104,6 +104,15 @@ enum Input {
     Overflowed,
 }
 
+/// A reply that is encoded slice by slice.
+struct LongReply {
+    slices: Slices,
+    /// Whether the reply is too long to be written whole. Each slice is then sent before the next is encoded, because a
+    /// full output would only cost memory: for each client that does not read, here and at its standby.
+    is_streamed: bool,
+    _memory: Reserved,
+}
+
 /// One client's RESP connection over the transport `S`. It scans commands from the input, starts
 /// them through the dispatcher, and writes their replies in order.
 pub struct Connection<S> {
@@ -118,9 +127,8 @@ pub struct Connection<S> {
     /// so, the next input is known to be freshly sent.
     has_caught_up: bool,
     output: Output,
-    /// A long reply that is being encoded slice by slice, with the reservation of its memory. While there is
-    /// one, the connection reads, starts and answers nothing else.
-    long_reply: Option<Box<(Slices, Reserved)>>,
+    /// While there is a long reply, the connection reads, starts and answers nothing else.
+    long_reply: Option<Box<LongReply>>,
     output_peak: usize,
     pusher: Pusher,
     /// The bytes of this connection's incomplete and waiting commands, as last reported to
@@ -214,7 +222,8 @@ impl<S: Transport> Connection<S> {
             }
             // A reply that fits the buffer is written whole, so that a crash cannot leave half of it
             // with a standby.
-            let is_due = self.output.len() >= FLUSH_BYTES && self.long_reply.is_none();
+            let is_due = self.output.len() >= FLUSH_BYTES
+                && self.long_reply.as_ref().is_none_or(|long| long.is_streamed);
             if !progress && !self.output_can_wait() || is_due || self.output.is_full() {
                 match self.poll_write(cx) {
                     Ok(wrote) => progress |= wrote,
@@ -326,22 +335,27 @@ impl<S: Transport> Connection<S> {
         if bytes <= SLICE_BYTES {
             encode(&reply, version, &mut self.output.buf);
         } else {
-            let memory = self.dispatcher.gateway.memory.charge(bytes);
-            self.long_reply = Some(Box::new((Slices::new(reply, version), memory)));
+            self.long_reply = Some(Box::new(LongReply {
+                is_streamed: !can_fit(&reply),
+                slices: Slices::new(reply, version),
+                _memory: self.dispatcher.gateway.memory.charge(bytes),
+            }));
         }
     }
 
     /// Returns whether more replies may be encoded. A full output buffer normally stops that, but
     /// not during a hand-over or the move of a shard, which must not wait for a slow reader.
     fn may_add_output(&self) -> bool {
-        !self.output.is_full() || self.is_leaving() || self.dispatcher.gateway.has_leaving_shard()
+        let is_streaming = self.long_reply.as_ref().is_some_and(|long| long.is_streamed);
+        let has_room = if is_streaming { self.output.len() < FLUSH_BYTES } else { !self.output.is_full() };
+        has_room || self.is_leaving() || self.dispatcher.gateway.has_leaving_shard()
     }
 
     /// Encodes the next slice of the pending long reply into the output, if there is such a reply and the
     /// output has room. Returns whether it encoded a slice.
     fn continue_reply(&mut self) -> bool {
         let proceeds = self.long_reply.is_some() && self.may_add_output();
-        self.long_reply.take_if(|long| proceeds && long.0.encode(SLICE_BYTES, &mut self.output.buf));
+        self.long_reply.take_if(|long| proceeds && long.slices.encode(SLICE_BYTES, &mut self.output.buf));
         proceeds
     }
 

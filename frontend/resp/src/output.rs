@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
+use tercet_commands::Reply;
 use tercet_common::memory::Headroom;
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -36,6 +37,28 @@ fn is_near_ceiling(headroom: &Headroom) -> bool {
 /// Whether the frontend is so far above its ceiling of memory that it can hardly wait for any client to read.
 pub(crate) fn is_overdrawn(headroom: &Headroom) -> bool {
     headroom.resident().saturating_sub(headroom.ceiling()) > headroom.ceiling() / OVERDRAFT_DIVISOR
+}
+
+/// Returns `false` only if `reply` is longer than [`OUTPUT_BYTES_MAX`] in every version of RESP.
+pub(crate) fn can_fit(reply: &Reply) -> bool {
+    /// The type and the line end, which every element has. A string has as much again, for its length and its end.
+    const FRAME_BYTES_MIN: usize = 3;
+
+    fn room_after(room: usize, reply: &Reply) -> Option<usize> {
+        let room = room.checked_sub(FRAME_BYTES_MIN)?;
+        match reply {
+            Reply::Bulk(bytes) | Reply::Verbatim(bytes) => room.checked_sub(FRAME_BYTES_MIN + bytes.len()),
+            Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
+                items.iter().try_fold(room, room_after)
+            }
+            Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::MapOrPairs(pairs) => pairs
+                .iter()
+                .try_fold(room, |room, (first, second)| room_after(room_after(room, first)?, second)),
+            _ => Some(room),
+        }
+    }
+
+    room_after(OUTPUT_BYTES_MAX, reply).is_some()
 }
 
 /// The encoded replies and pushes that wait to be sent to one client.

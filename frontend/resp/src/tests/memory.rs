@@ -75,6 +75,27 @@ async fn a_frontend_far_above_its_ceiling_keeps_no_long_reply_and_hardly_waits_f
 }
 
 #[tokio::test]
+async fn a_reply_that_fits_the_output_is_encoded_whole_and_a_longer_one_as_it_is_read() {
+    // The last reply takes over 1 MiB of memory, but far less on the wire.
+    for (count, len) in [(1, 2 * MIB), (2_000, 1_000), (1, MIB - 100), (30_000, 1)] {
+        let server = TestServer::new();
+        let mut client = server.connect();
+        let script =
+            format!("local t = {{}} for n = 1, {count} do t[n] = string.rep('v', {len}) end return t");
+        let (head, items) =
+            (format!("*{count}\r\n"), format!("${len}\r\n{}\r\n", "v".repeat(len)).repeat(count));
+        client.ask(&format!("EVAL \"{script}\" 0"), &head).await;
+        client.expect(&items).await;
+        let peak = server.gateway.clients.all()[0].buffers.lock().output_peak;
+        if items.len() > MIB {
+            assert!(peak < MIB / 4, "{count} items: {peak}");
+        } else {
+            assert_eq!(peak, head.len() + items.len());
+        }
+    }
+}
+
+#[tokio::test]
 async fn one_command_may_be_larger_than_the_limit_on_all_input() {
     let server = TestServer::with(|config| config.memory.input_bytes = MIB);
     let mut client = server.connect();
