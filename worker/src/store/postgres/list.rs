@@ -27,7 +27,8 @@ const STEP_ROWS_UNWEIGHED: usize = 1_000;
 const SHORT_KEY_BYTES: usize = 512;
 /// The time after which a listing returns the keys that it has found so far, and the place at which to continue.
 const PAGE_TIMEOUT: Duration = Duration::from_millis(100);
-/// That time for the pages of large values. Only background work lists those, and its steps have to be short.
+/// That time for the pages of large values while there are interactive clients. Only background work lists those, and
+/// its steps have to be short.
 const BACKGROUND_PAGE_TIMEOUT: Duration = Duration::from_millis(5);
 
 /// The query that lists keys of database 0, by walking the primary key.
@@ -80,7 +81,7 @@ pub(super) async fn list(
     let mut access = prefixes::access(session, &options.filter).await?;
     let walk = if options.filter.database == Database::ZERO { &LIST } else { &LIST_NUMBERED };
     let timeout =
-        if options.filter.database == Database::PAGES { BACKGROUND_PAGE_TIMEOUT } else { PAGE_TIMEOUT };
+        if yields(session, options.filter.database) { BACKGROUND_PAGE_TIMEOUT } else { PAGE_TIMEOUT };
     let began = Instant::now();
     let mut lister = Lister::new(options);
     let (mut at, mut seen) = ((from.partition, from.hash), Seen::default());
@@ -138,16 +139,21 @@ async fn query_step(
     let kind = data_type.map(|data_type| i16::from(data_type.code()));
     let prefix = Some(&prefix[..]).filter(|prefix| !prefix.is_empty());
     let (database, limit, milestones) =
-        (database_column(*database), limit as i64, milestones(*database, limit));
+        (database_column(*database), limit as i64, milestones(limit, yields(session, *database)));
     let params: [&(dyn ToSql + Sync); 8] =
         [&partition, &hash, &last, &limit, &database, &kind, &prefix, &milestones];
     query(session, sql, &params).await
 }
 
+/// Whether a listing of this database has to keep its statements short, for the sake of interactive clients.
+fn yields(session: &Session, database: Database) -> bool {
+    database == Database::PAGES && session.scheduler.share().is_some()
+}
+
 /// Milestones per 256 unwanted rows: few enough to cost little, and enough to stop a statement
-/// after a few hundred thousand rows. The background's listing of pages stops after several thousand.
-fn milestones(database: Database, limit: usize) -> i32 {
-    1 + limit as i32 / if database == Database::PAGES { 32 } else { 1_000 }
+/// after a few hundred thousand rows. A listing that [`yields`] stops after several thousand.
+fn milestones(limit: usize, is_yielding: bool) -> i32 {
+    1 + limit as i32 / if is_yielding { 32 } else { 1_000 }
 }
 
 /// A listing's progress.

@@ -96,6 +96,8 @@ async fn a_large_table_gets_an_index_that_finds_rare_prefixes_and_is_scrubbed() 
             .await;
         assert_eq!(prefixes::access(&session, &pages).await, Ok(access));
         assert_eq!(listed_by(&store, pages.clone(), 40).await.len() as i64, names.end);
+        session.scheduler.follow(1.0);
+        assert_eq!(listed_by(&store, pages.clone(), 1_000).await.len() as i64, names.end, "beside clients");
     }
 
     drop(session);
