@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tercet_scheduler::Job;
+use tercet_scheduler::{Backlog, Job};
 use tokio_postgres::types::ToSql;
 
 use super::super::StoreError;
@@ -28,7 +28,7 @@ const RETENTION: Retention = Retention { rows: 100_000, bytes: 128 << 20 };
 /// The journal's size is estimated from one row in this many.
 const SAMPLE_EVERY: i64 = 64;
 /// The most journal rows that one statement deletes.
-const PRUNE_ROWS_MAX: i64 = 1_000;
+const PRUNE_ROWS_MAX: usize = 1_000;
 
 /// The statement that writes a journal checkpoint: the partitions' highest ballots and clocks, and the seq that they
 /// cover. Its insert always turns into the update. As in `RAISE_PARTITIONS`, it is an upsert because that locks rows in
@@ -177,14 +177,26 @@ pub(super) async fn pass(session: &Session, keep: Retention) -> Result<(), Store
     }
     session.ledger.lock().checkpointed(&checkpoint);
     let up_to = last_to_prune(session, checkpoint.seq, keep).await?;
+    let backlog = || {
+        let ledger = session.ledger.lock();
+        Backlog::urgent(pruning_urgency(ledger.since_checkpoint(), ledger.advances_since_checkpoint()))
+    };
     loop {
-        let _step = session.scheduler.step(Job::Journal).await;
+        let step = session.scheduler.next_step(Job::Journal, 0, backlog).await;
+        let rows_max = step.size(PRUNE_ROWS_MAX) as i64;
         let client = session.writers.get().await?;
-        let deleted = within(session.timeout, client.query_one(PRUNE, &[&up_to, &PRUNE_ROWS_MAX])).await?;
-        if deleted.get::<_, i64>(0) < PRUNE_ROWS_MAX {
+        let deleted = within(session.timeout, client.query_one(PRUNE, &[&up_to, &rows_max])).await?;
+        if deleted.get::<_, i64>(0) < rows_max {
             return Ok(());
         }
     }
+}
+
+/// Returns how urgent pruning is, given the commits and advances since the last journal checkpoint. The next checkpoint
+/// waits for the pruning, so the urgency rises from 0 halfway to that checkpoint, and reaches 1 when it is due.
+fn pruning_urgency(commits: u64, advances: u64) -> f64 {
+    let way = (commits as f64 / CHECKPOINT_EVERY as f64).max(advances as f64 / ADVANCES_MAX as f64);
+    (2.0 * way - 1.0).clamp(0.0, 1.0)
 }
 
 async fn last_to_prune(session: &Session, checkpoint: u64, keep: Retention) -> Result<i64, StoreError> {
@@ -206,4 +218,17 @@ async fn write(session: &Session, checkpoint: &JournalCheckpoint) -> Result<(), 
         [&seq, &ids, &vectors, &highest.epoch, &highest.n, &highest.incarnation, &highest.seq];
     let client = session.writers.get().await?;
     within(session.timeout, client.execute(CHECKPOINT, &params)).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pruning_stops_yielding_by_the_time_that_the_next_checkpoint_is_due() {
+        for (quarters, urgency) in [(0, 0.0), (2, 0.0), (3, 0.5), (4, 1.0), (40, 1.0)] {
+            assert_eq!(pruning_urgency(CHECKPOINT_EVERY * quarters / 4, 0), urgency);
+            assert_eq!(pruning_urgency(0, ADVANCES_MAX * quarters / 4), urgency);
+        }
+    }
 }

@@ -655,6 +655,8 @@ async fn a_journal_of_large_commits_is_pruned_by_size() {
         admin.query_one(sum, &[]).await.unwrap().get::<_, i64>(0).cast_unsigned()
     };
     let whole = size().await;
+    // Beside clients, the pruning takes several steps.
+    store.scheduler.follow(1.0);
     maintain::pass(&store.session().unwrap(), maintain::Retention { rows: 1_000, bytes: whole / 2 })
         .await
         .unwrap();
