@@ -79,6 +79,7 @@ jobs! {
     RedoLog = "redo-log", Upkeep, 0.2, 0.1, "Moves rows from a worker's redo log to its table.";
     Journal = "journal", Upkeep, 0.2, 0.1, "Deletes the oldest rows of a worker's journal.";
     Purge = "purge", Upkeep, 0.2, 0.05, "Deletes the rows that a worker no longer needs.";
+    Vacuum = "vacuum", Upkeep, 0.5, 0.125, "Makes the room of a worker's deleted rows reusable.";
 }
 
 impl Job {
@@ -93,7 +94,7 @@ impl Job {
 
     /// Whether the job runs in the workers. All others run in the active frontends.
     pub const fn runs_in_workers(self) -> bool {
-        matches!(self, Self::RedoLog | Self::Journal | Self::Purge)
+        matches!(self, Self::RedoLog | Self::Journal | Self::Purge | Self::Vacuum)
     }
 
     /// Whether the share grows for this job. One that can wait gains nothing from the clients' last spare millisecond.

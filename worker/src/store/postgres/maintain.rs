@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tercet_scheduler::{Backlog, Job};
 use tokio_postgres::types::ToSql;
@@ -119,10 +119,13 @@ impl IdleTracker {
 }
 
 async fn keep_vacuuming(session: &Session) {
-    let mut idle_tracker = IdleTracker::default();
+    let (mut idle_tracker, mut last_round) = (IdleTracker::default(), Duration::ZERO);
     loop {
         idle_tracker.wait(session).await;
-        if session.note("vacuuming", vacuum::vacuum(session).await).is_none() {
+        let began = Instant::now();
+        let outcome = vacuum::vacuum(session, last_round).await;
+        last_round = began.elapsed();
+        if session.note("vacuuming", outcome).is_none() {
             tokio::time::sleep(VACUUM_RETRY_AFTER).await;
         }
     }

@@ -164,9 +164,7 @@ pub(super) async fn run(session: &Session) {
 async fn walk(session: &Session) -> Result<(), StoreError> {
     let (mut behind, mut rows_max) = (Vec::<u8>::new(), STRETCH_ROWS_AT_FIRST);
     loop {
-        // Writers wait for the room while the disk is short.
-        let urgency = f64::from(session.monitor.with_reserve(|reserve| reserve.is_short()));
-        let backlog = Backlog { urgency, ..Backlog::of(session.purge.lock().walking.len()) };
+        let backlog = Backlog::of(session.purge.lock().walking.len());
         let step = session.scheduler.next_step(Job::Purge, 0, || backlog).await;
         rows_max = rows_max.min(step.size(STRETCH_ROWS_MAX as usize) as i64);
         let ids = Vec::from_iter(session.purge.lock().walking.iter().copied().map(smallint));

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use tercet_scheduler::{Backlog, Job};
 use tokio::time::sleep;
 
 use super::super::{Disk, StoreError};
@@ -14,8 +15,12 @@ use super::{Session, footprint, vacuum};
 /// How often the free space is read, unless it is below [`NEAR`] times the reserve.
 const INTERVAL: Duration = Duration::from_secs(1);
 const NEAR: u64 = 4;
-/// The pause after measuring the data, as a multiple of the time that this took.
-const PAUSE_FACTOR: u32 = 8;
+/// The least interval between measurements of the data, as a multiple of the time that one takes. A measurement is one
+/// statement of any length, and only polls, so more of them would hold up the deletions that it waits for.
+const INTERVAL_FACTOR: u32 = 8;
+/// The number under which a shortage is reported to the scheduler, in place of a shard. It differs from those of the
+/// jobs' own reports, so that neither replaces the other.
+const REPORTER: u16 = u16::MAX;
 
 const MAY_CHECKPOINT: &str = "SELECT FROM pg_roles \
      WHERE (rolname = current_user AND rolsuper OR rolname = 'pg_checkpoint' AND pg_has_role(oid, 'usage')) \
@@ -37,6 +42,7 @@ pub(super) async fn guard_reserve(session: &Session) {
                     disk.free_bytes / NEAR < reserve.bytes(disk)
                 })
             });
+            report_urgency(session);
             sleep(if is_near { NEAR_INTERVAL } else { INTERVAL }).await;
         }
     };
@@ -47,7 +53,7 @@ pub(super) async fn guard_reserve(session: &Session) {
                 let made = make_room(session, || space(directory)).await;
                 measuring = session.note("making room on the disk", made).unwrap_or_default();
             }
-            sleep(INTERVAL.max(measuring * PAUSE_FACTOR)).await;
+            sleep(INTERVAL.max(measuring * INTERVAL_FACTOR)).await;
         }
     };
     let watch_log = async {
@@ -61,14 +67,24 @@ pub(super) async fn guard_reserve(session: &Session) {
     tokio::join!(watch_space, watch_size, watch_log);
 }
 
+/// Makes all purges and vacuums urgent while the disk is short, since writers wait for the room.
+pub(super) fn report_urgency(session: &Session) {
+    let is_short = session.monitor.with_reserve(|reserve| reserve.is_short());
+    for job in [Job::Purge, Job::Vacuum] {
+        session.scheduler.report(job, REPORTER, Backlog::urgent(f64::from(is_short)));
+    }
+}
+
 /// Measures the data, and vacuums if enough of it has gone. Returns the time that the measuring took.
 pub(super) async fn make_room(
     session: &Session,
     space: impl Fn() -> Option<Disk>,
 ) -> Result<Duration, StoreError> {
+    let step = session.scheduler.step(Job::Vacuum).await;
     let began = Instant::now();
     let size = footprint::occupied_bytes(session).await?;
     let reusable = footprint::measure(session).await?.reusable_bytes;
+    drop(step);
     let (measuring, Some(disk)) = (began.elapsed(), space()) else { return Ok(Duration::ZERO) };
     if session.monitor.with_reserve(|reserve| reserve.see_size(size, reusable, disk)) {
         vacuum::await_older_snapshots(session).await?;

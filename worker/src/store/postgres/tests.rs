@@ -13,6 +13,7 @@ use tercet_common::{
     Content, DataType, Database, Key, KeyHash, Row, UnixMillis, Value, VectorClock, WorkerId,
 };
 use tercet_harness::postgres::{TestPostgres, on_own_runtime};
+use tercet_scheduler::Job;
 use tokio_postgres::Client;
 
 use super::super::suite::{self, Fixture, batch, promise, read_one, row};
@@ -1222,8 +1223,15 @@ async fn only_tables_that_have_changed_much_are_vacuumed() {
     connect(&database).await.batch_execute(churn).await.unwrap();
     let vacuumed = "SELECT string_agg(relname, ' ') FROM pg_stat_user_tables WHERE vacuum_count > 0";
     until("the redo log is vacuumed", async || {
-        super::vacuum::vacuum(&store.session().unwrap()).await.unwrap();
+        store.scheduler.follow(0.0);
+        super::vacuum::vacuum(&store.session().unwrap(), Duration::ZERO).await.unwrap();
         admin.query_one(vacuumed, &[]).await.unwrap().get::<_, Option<&str>>(0) == Some("redo")
     })
     .await;
+    assert!(store.scheduler.jobs().iter().any(|state| state.job == Job::Vacuum));
+    let writer = store.session().unwrap().writers.get().await.unwrap();
+    let settings =
+        "SELECT current_setting('vacuum_cost_delay') || ' ' || current_setting('statement_timeout')";
+    let settings: String = writer.query_one(settings, &[]).await.unwrap().get(0);
+    assert_eq!(settings, "1ms 20s", "a slowed vacuum restores the settings of its connection");
 }

@@ -39,6 +39,21 @@ async fn on_full_disk(database: &str) -> PostgresStore {
     store
 }
 
+#[tokio::test]
+async fn purges_and_vacuums_do_not_yield_to_clients_while_the_disk_is_short() {
+    let (database, _admin) = migrated_database().await;
+    let store = on_full_disk(&database).await;
+    let are_urgent = || {
+        store.scheduler.follow(0.0);
+        shortage::report_urgency(&store.session().unwrap());
+        [Job::Purge, Job::Vacuum].map(|job| store.scheduler.window(job).unwrap() > 15.0)
+    };
+    assert_eq!(are_urgent(), [true; 2]);
+    let roomy = Disk { free_bytes: FULL_DISK.total_bytes, ..FULL_DISK };
+    store.monitor.with_reserve(|reserve| reserve.see_disk(roomy));
+    assert_eq!(are_urgent(), [false; 2]);
+}
+
 async fn stays_short(store: &PostgresStore) -> bool {
     shortage::make_room(&store.session().unwrap(), || Some(FULL_DISK)).await.unwrap();
     store.usage().is_short_of_disk
