@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 use tercet_common::{BodyId, Content, PARTITIONS, Piece, ReplicaRequest};
+use tercet_scheduler::{Backlog, Job};
 use tokio::sync::{RwLock, RwLockWriteGuard, Semaphore};
 use tokio_util::sync::CancellationToken;
 
@@ -22,10 +23,14 @@ use crate::store::{PieceOf, Place, StoreError, place_of};
 const PIECES_MAX: usize = 8;
 /// How long an unreferenced body is kept after its last use.
 const SPARED: Duration = Duration::from_secs(10);
-/// How often to search for unreferenced bodies, and the pause after a search as a multiple of its
-/// duration.
+/// The interval between two rounds, each of which searches for unreferenced bodies and deletes them.
 const SEARCH_EVERY: Duration = Duration::from_secs(5);
-const PAUSE_FACTOR: u32 = 20;
+/// The duration from which a round becomes urgent, because writers may leave bodies faster than it deletes them. The
+/// urgency rises to 1 over [`URGENCY_RISE`].
+const SLOW_ROUND: Duration = Duration::from_secs(30);
+const URGENCY_RISE: Duration = Duration::from_secs(300);
+/// The number under which the bodies are reported to the scheduler, in place of a shard. The flushed rows have 0.
+const REPORTER: u16 = 1;
 
 type Name = (Place, BodyId);
 
@@ -94,6 +99,12 @@ impl Bodies {
     }
 }
 
+/// Returns the backlog of a round that has `left` bodies to go, and has been deleting for `elapsed`.
+fn backlog_of(left: usize, elapsed: Duration) -> Backlog {
+    let urgency = elapsed.saturating_sub(SLOW_ROUND).div_duration_f64(URGENCY_RISE).min(1.0);
+    Backlog { urgency, ..Backlog::of(left) }
+}
+
 impl Engine {
     pub(crate) async fn keep_piece(&self, at: PieceOf, piece: Piece) -> Result<(), StoreError> {
         // The semaphore is never closed, so acquiring it cannot fail.
@@ -151,18 +162,26 @@ impl Engine {
 
     /// Deletes bodies that no row names, until `stop`.
     pub(super) async fn drop_bodies_until(&self, stop: &CancellationToken) {
-        let mut pause = SEARCH_EVERY;
-        while stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
-            let began = Instant::now();
-            self.health.background.note("deleting replaced values", self.drop_bodies().await);
-            pause = SEARCH_EVERY.max(began.elapsed() * PAUSE_FACTOR);
+        while stop.run_until_cancelled(tokio::time::sleep(SEARCH_EVERY)).await.is_some() {
+            self.health.background.note("deleting replaced values", self.drop_bodies(stop).await);
         }
     }
 
-    async fn drop_bodies(&self) -> Result<(), StoreError> {
-        let _gate = self.pass()?;
-        self.bodies.forget_old_uses(Instant::now()).await;
-        for (place, root) in self.store.loose_bodies().await? {
+    /// Runs one round, with a step for each body. `stop` ends it only between deletions, since a cancelled one could
+    /// commit after a put has found its body.
+    async fn drop_bodies(&self, stop: &CancellationToken) -> Result<(), StoreError> {
+        let search = async {
+            let _gate = self.pass()?;
+            self.bodies.forget_old_uses(Instant::now()).await;
+            self.store.loose_bodies().await
+        };
+        let Some(loose) = stop.run_until_cancelled(search).await.transpose()? else { return Ok(()) };
+        let began = Instant::now();
+        for (nth, &(place, root)) in loose.iter().enumerate() {
+            let backlog = backlog_of(loose.len() - nth, began.elapsed());
+            let step = self.scheduler.next_step(Job::Purge, REPORTER, move || backlog);
+            let Some(_step) = stop.run_until_cancelled(step).await else { break };
+            let _gate = self.pass()?;
             if let Some(_deleting) = self.bodies.may_delete((place, root)).await {
                 self.store.drop_body(place, root).await?;
             }
@@ -173,9 +192,43 @@ impl Engine {
 
 #[cfg(test)]
 mod tests {
-    use tercet_common::{Incarnation, KeyHash, PartitionId};
+    use std::sync::Arc;
+
+    use bytes::Bytes;
+    use tercet_common::{Body, Incarnation, KeyHash, PartitionId, WorkerId};
 
     use super::*;
+    use crate::Config;
+    use crate::store::MemoryDisk;
+
+    #[tokio::test(start_paused = true)]
+    async fn bodies_are_deleted_in_steps_and_a_stop_ends_the_wait_for_one() {
+        let config = Config::new(WorkerId::new("w1").unwrap(), "");
+        let engine = Engine::new(&config, Arc::new(MemoryDisk::new("one").store()));
+        engine.open().await.unwrap();
+        let body = Body::new(BodyId::new(Incarnation(1), 1), 3);
+        let at = PieceOf { place: (PartitionId::MIN, KeyHash([0; 16])), body, nth: 0 };
+        engine.store.keep_piece(at, Bytes::from_static(b"abc").into()).await.unwrap();
+
+        engine.scheduler.follow(1.0);
+        let (other_step, stop) = (engine.scheduler.step(Job::Purge).await, CancellationToken::new());
+        let mut round = std::pin::pin!(engine.drop_bodies(&stop));
+        assert!(tokio::time::timeout(Duration::from_millis(100), &mut round).await.is_err());
+        stop.cancel();
+        assert_eq!(round.await, Ok(()));
+        assert_eq!(engine.store.loose_bodies().await.unwrap().len(), 1);
+
+        drop(other_step);
+        assert_eq!(engine.drop_bodies(&CancellationToken::new()).await, Ok(()));
+        assert!(engine.store.loose_bodies().await.unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_round_that_lasts_for_minutes_stops_yielding() {
+        let urgencies =
+            [0, 30, 180, 330, 900].map(|seconds| backlog_of(1, Duration::from_secs(seconds)).urgency);
+        assert_eq!(urgencies, [0.0, 0.0, 0.5, 1.0, 1.0]);
+    }
 
     #[tokio::test]
     async fn a_body_is_kept_whenever_its_use_begins() {

@@ -674,6 +674,7 @@ pub trait Store: Send + Sync + 'static {
     /// file, which a row may then name, or `None` if there is none.
     fn find_body(&self, place: Place, body: Body) -> BoxFuture<'_, Result<Option<Body>, StoreError>>;
     /// Lists the body files that no row refers to, each with its key's place and the id of its root body.
+    /// It may wait for steps of the store's [scheduler](Store::scheduler). Cancel-safe.
     fn loose_bodies(&self) -> BoxFuture<'_, Result<Vec<(Place, BodyId)>, StoreError>>;
     /// Deletes a body file unless a stored row refers to it. The caller must make sure that no such
     /// row is committed meanwhile.

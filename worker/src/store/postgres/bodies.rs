@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use tercet_common::body::PIECE_BYTES;
 use tercet_common::{Body, BodyId, Incarnation, KeyHash, Piece};
+use tercet_scheduler::Job;
 use tokio_postgres::types::ToSql;
 
 use super::super::{PieceOf, Place, StoreError};
@@ -55,11 +56,19 @@ pub(super) const FILE: &str = "SELECT f.root FROM (SELECT body AS root, \
      ORDER BY f.root = (SELECT substr(e.body, 1, 16) FROM tercet.entry AS e \
        WHERE e.partition = $1 AND e.key_hash = $2) DESC LIMIT 1";
 
-/// Finds unreferenced bodies, from the index of pieces alone.
-pub(super) const LOOSE: &str = "SELECT p.partition, p.key_hash, p.body \
-     FROM (SELECT partition, key_hash, body FROM tercet.piece GROUP BY partition, key_hash, body) AS p \
-     WHERE NOT EXISTS (SELECT FROM tercet.entry AS e \
-       WHERE e.partition = p.partition AND e.key_hash = p.key_hash AND substr(e.body, 1, 16) = p.body)";
+/// The most pieces that one step of the search for unreferenced bodies passes.
+const SEARCH_PIECES_MAX: usize = 4_000;
+/// The query for the bodies of the next `$4` pieces, after the body `$3` of partition `$1` and hash `$2`. Each comes with
+/// its number of those pieces, and whether no row refers to it. Of the pieces, only the index is read.
+const LOOSE: &str = "SELECT p.partition, p.key_hash, p.body, p.pieces, \
+       p.body IS DISTINCT FROM (SELECT substr(e.body, 1, 16) FROM tercet.entry AS e \
+         WHERE e.partition = p.partition AND e.key_hash = p.key_hash LIMIT 1) \
+     FROM (SELECT partition, key_hash, body, count(*) AS pieces FROM ( \
+         SELECT partition, key_hash, body FROM tercet.piece \
+         WHERE (partition, key_hash, body) > ($1::smallint, $2::bytea, $3::bytea) \
+         ORDER BY partition, key_hash, body LIMIT $4::bigint \
+       ) AS stretch GROUP BY partition, key_hash, body) AS p \
+     ORDER BY 1, 2, 3";
 
 const DROP: &str = "WITH named AS ( \
        SELECT FROM tercet.entry \
@@ -151,8 +160,9 @@ pub(super) async fn find(session: &Session, place: Place, body: Body) -> Result<
     Ok(found.first().map(|file| Body { root: id_of(file.get(0)), ..body }))
 }
 
+/// Lists the bodies that no row refers to, in steps of the scheduler. Cancel-safe.
 pub(super) async fn loose(session: &Session) -> Result<Vec<(Place, BodyId)>, StoreError> {
-    let name = |file: &tokio_postgres::Row| {
+    let name = |file: &tokio_postgres::Row| -> Result<(Place, BodyId), StoreError> {
         let hash: HashColumn = file.get(1);
         Ok(((partition_id(file.get(0))?, KeyHash(hash.0)), id_of(file.get(2))))
     };
@@ -160,9 +170,21 @@ pub(super) async fn loose(session: &Session) -> Result<Vec<(Place, BodyId)>, Sto
     if *session.none_loose_at.lock() == Some(now) {
         return Ok(Vec::new());
     }
-    let found = query(session, LOOSE, &[]).await?;
+    // The position keeps the stored bytes, because damaged ones may have any length.
+    let (mut after, mut found) = ((i16::MIN, Vec::<u8>::new(), Vec::<u8>::new()), Vec::new());
+    loop {
+        let step = session.scheduler.step(Job::Purge).await;
+        let pieces_max = step.size(SEARCH_PIECES_MAX) as i64;
+        let files = query(session, LOOSE, &[&after.0, &after.1, &after.2, &pieces_max]).await?;
+        for file in files.iter().filter(|file| file.get::<_, bool>(4)) {
+            found.push(name(file)?);
+        }
+        let pieces: i64 = files.iter().map(|file| file.get::<_, i64>(3)).sum();
+        let Some(last) = files.last().filter(|_| pieces == pieces_max) else { break };
+        after = (last.get(0), last.get(1), last.get(2));
+    }
     *session.none_loose_at.lock() = found.is_empty().then_some(now);
-    found.iter().map(name).collect()
+    Ok(found)
 }
 
 pub(super) async fn delete(session: &Session, place: Place, root: BodyId) -> Result<(), StoreError> {

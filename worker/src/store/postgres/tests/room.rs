@@ -27,6 +27,22 @@ async fn deleted_rows_count_as_room_and_not_as_data() {
     assert!((1_500_000..2_600_000).contains(&stored) && reusable > 1_000_000, "{stored}, {reusable}");
 }
 
+#[tokio::test]
+async fn a_search_in_several_steps_finds_each_unreferenced_body_once() {
+    const PIECES: &str = "INSERT INTO tercet.piece (partition, key_hash, body, nth, data) \
+         SELECT n % 7, decode(md5((n % 70)::text), 'hex'), decode(md5(n::text), 'hex'), nth, '' \
+         FROM generate_series(1, 500) AS n, generate_series(0, 2) AS nth";
+    let (database, admin) = migrated_database().await;
+    let store = opened(&database).await;
+    admin.batch_execute(PIECES).await.unwrap();
+    store.scheduler.follow(1.0);
+    let mut loose = store.loose_bodies().await.unwrap();
+    assert_eq!(loose.len(), 500);
+    loose.dedup();
+    assert_eq!(loose.len(), 500);
+    assert!(store.scheduler.jobs().iter().any(|state| state.job == Job::Purge));
+}
+
 /// A disk that is a little below the default reserve.
 const FULL_DISK: Disk = Disk { free_bytes: 1_000 << 20, total_bytes: 1 << 40 };
 
