@@ -6,7 +6,7 @@
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, PartitionId, Refusal, ReplicaRequest};
 
-use super::Replica;
+use super::{Partition, Replica};
 use crate::store::Room;
 
 /// The disk space to allow for each byte that is stored, since a row is written to the write-ahead log as well as to
@@ -53,6 +53,9 @@ impl Replica {
     /// Records a new measurement of the free disk space. An earlier refusal for lack of space is no longer reported if
     /// its rows would fit, or if it has expired.
     pub fn set_room(&mut self, room: Option<Room>, now_us: u64) {
+        // A copy that the ring has called off is not paused. The frontend remembers the refusal, and says if it matters.
+        let joins = |(id, it): (_, &Partition)| it.copying.is_some() && self.membership.place(id).is_some();
+        self.disk.refused_copy.take_if(|_| !PartitionId::all().zip(&self.partitions).any(joins));
         let disk = &mut self.disk;
         (disk.room, disk.measured_us) = (room, now_us);
         let is_over = |refused: &Refused, left: Option<u64>| {
