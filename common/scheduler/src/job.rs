@@ -71,7 +71,7 @@ jobs! {
     Collection = "collection", Upkeep, 1.0, 0.25, "Deletes the tombstones of deleted keys.";
     FlushedKeys = "flushed-keys", Upkeep, 0.5, 0.15, "Deletes the keys of flushed databases.";
     KeyCount = "key-count", Upkeep, 0.5, 0.5, "Estimates the number of keys, for INFO and the status.";
-    PageSearch = "page-search", Upkeep, 0.5, 0.5, "Looks for the unused pages of large values.";
+    PageSearch = "page-search", Upkeep, 0.25, 0.25, "Looks for the unused pages of large values.";
     BaseBackup = "base-backup", Upkeep, 0.25, 0.1, "Writes all keys to the archive.";
     FieldSearch = "field-search", Upkeep, 0.25, 0.1, "Looks for hashes whose fields expire.";
     Scrub = "scrub", Upkeep, 0.125, 0.05, "Checks every stored byte against its checksum.";
