@@ -323,7 +323,8 @@ impl Receiver {
         let mut arrivals = Vec::with_capacity(accepted);
         let mut refused = Vec::new();
         let traces: BTreeMap<_, _> = batch.traces.into_iter().map(|t| (t.id, t.traceparents)).collect();
-        let arrival = |id, request| Arrival::new(self.caller, id, arrived_us, request);
+        let arrival =
+            |id, request| Arrival::new(self.caller, id, arrived_us, request).with_upkeep(batch.upkeep);
         for (n, request) in batch.requests.into_iter().enumerate() {
             match request_from_wire(request) {
                 (id, Ok(_)) if n >= accepted => refused.push((id, ReplicaReply::Refused(Refusal::Busy))),

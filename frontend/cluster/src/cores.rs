@@ -244,9 +244,9 @@ impl Cluster {
 fn push_all(core: &mut Core, formed: &Formed, cell: usize, now: Instant, unflushed: &mut Unflushed) {
     formed.roster.with_links(|peers| {
         while !core.out.sends.is_empty() {
-            for Outgoing { worker, call, request, deferred } in take(&mut core.out.sends) {
+            for Outgoing { worker, call, request, priority } in take(&mut core.out.sends) {
                 let id = (cell as u64) << CallId::BITS | call.raw();
-                match peers[usize::from(worker)].link.push(id, request, deferred, now) {
+                match peers[usize::from(worker)].link.push(id, request, priority, now) {
                     Ok(()) => unflushed.workers |= 1 << (worker % 64),
                     Err(_) => core.not_sent(call),
                 }

@@ -32,7 +32,7 @@ impl Cluster {
         let (id, reply) = self.asks.register(worker);
         let forgotten = GiveUp { asks: &self.asks, id };
         let now = Instant::now();
-        link.push(id, request, false, now).ok()?;
+        link.push(id, request, tercet_core::Priority::default(), now).ok()?;
         link.flush(MoreRequests::Likely, now);
         let reply = tokio::time::timeout(timeout, reply).await;
         drop(forgotten);

@@ -80,6 +80,10 @@ impl Queued {
     pub(super) fn is_replay(&self) -> bool {
         matches!(&self.item, Item::Write { update, .. } if update.is_replay())
     }
+
+    pub(super) fn is_upkeep(&self) -> bool {
+        matches!(&self.item, Item::Write { update, .. } if update.is_upkeep())
+    }
 }
 
 /// The operations on one key, and the step that they are at. It exists only while some operation is queued or in

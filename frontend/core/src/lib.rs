@@ -278,8 +278,16 @@ pub struct Outgoing {
     pub worker: WorkerIx,
     pub call: CallId,
     pub request: ReplicaRequest,
+    pub priority: Priority,
+}
+
+/// How urgently a request's reply is needed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Priority {
     /// Whether the quorum can do without this reply, so that the link may delay the request to batch it.
-    pub deferred: bool,
+    pub is_deferred: bool,
+    /// Whether no client waits for this put, so that it travels and commits apart from those of clients.
+    pub is_upkeep: bool,
 }
 
 /// A write that one replica lacks, although other replicas hold it or may hold it.
@@ -813,15 +821,15 @@ impl Core {
 
     /// Sends a request if the worker is available, and returns whether it did.
     fn call(&mut self, worker: WorkerIx, target: Target, request: ReplicaRequest) -> bool {
-        self.call_deferrable(worker, target, request, false)
+        self.call_with(worker, target, request, Priority::default())
     }
 
-    fn call_deferrable(
+    fn call_with(
         &mut self,
         worker: WorkerIx,
         target: Target,
         request: ReplicaRequest,
-        deferred: bool,
+        priority: Priority,
     ) -> bool {
         if !self.is_available(worker) {
             return false;
@@ -838,7 +846,7 @@ impl Core {
         self.bytes_in_flight[usize::from(worker)] += weight;
         self.repairs[usize::from(worker)] += usize::from(matches!(target, Target::Repair(_)));
         let id = self.calls.insert(Call { worker, target, kind, sent: self.now, weight, row, body });
-        self.out.sends.push(Outgoing { worker, call: CallId(id.raw()), request, deferred });
+        self.out.sends.push(Outgoing { worker, call: CallId(id.raw()), request, priority });
         self.timers.set_call(self.now + self.tuning.replica_timeout, id);
         true
     }

@@ -180,6 +180,11 @@ pub trait Update: Send {
         false
     }
 
+    /// Whether no client waits for the update, so that its put may yield to others at the workers.
+    fn is_upkeep(&self) -> bool {
+        false
+    }
+
     /// Whether the update relies on the ballots of the version that it sees and of the one that it writes. A
     /// key in the transaction log has provisional ballots, so it is put to its replicas first.
     fn needs_ballots(&self) -> bool {

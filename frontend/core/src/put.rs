@@ -18,7 +18,7 @@ use super::arena::Id;
 use super::collection_cache::is_collection;
 use super::key_queue::{Batch, Item, LastPut, Origin, Phase, Queued};
 use super::partition::Partition;
-use super::{Answer, COMBINE_BYTES_MAX, Core, Replicas, Target, WorkerIx};
+use super::{Answer, COMBINE_BYTES_MAX, Core, Priority, Replicas, Target, WorkerIx};
 use crate::op::{Busy, Change, OpError, Written};
 
 /// A put in flight: the row, the batch of operations that waits for it, and its state at each replica.
@@ -299,11 +299,13 @@ impl Core {
         batch.sent.push(row.ballot);
         let Some(tracker) = self.partition(partition).map(|p| p.group.tracker()) else { return };
         let deferred = self.spare(partition);
+        // A client's operation that shares the put lends it its class.
+        let is_upkeep = batch.ops.iter().all(Queued::is_upkeep);
         let mut deliveries = SmallVec::new();
         for worker in self.replicas(partition) {
             let request = ReplicaRequest::Put { row: row.clone() };
-            let sent =
-                self.call_deferrable(worker, Target::KeyQueue(id, round), request, deferred == Some(worker));
+            let priority = Priority { is_deferred: deferred == Some(worker), is_upkeep };
+            let sent = self.call_with(worker, Target::KeyQueue(id, round), request, priority);
             deliveries.push((worker, if sent { Delivery::Pending } else { Delivery::Again }));
         }
         let put = Box::new(Put {

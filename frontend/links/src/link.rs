@@ -8,8 +8,8 @@
 //!
 //! A batch holds whatever was queued while the previous one was being sent, and puts are grouped
 //! further ([`super::lane`]). So a lone request is never delayed, and batches grow with the load.
-//! Large values have their own lane, so that small requests do not wait behind them. Nothing is
-//! retried here: a broken stream loses its requests, and the core decides what to do.
+//! Large values have their own lane, so that small requests do not wait behind them, and so have the puts of upkeep.
+//! Nothing is retried here: a broken stream loses its requests, and the core decides what to do.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -28,6 +28,7 @@ use tercet_common::{
     WorkerIx, metrics as m, time,
 };
 use tercet_config::Secret;
+use tercet_core::Priority;
 use tercet_proto::echo;
 use tercet_proto::trace::{Span, Table};
 use tercet_proto::v1::replica_client::ReplicaClient;
@@ -88,7 +89,17 @@ pub trait Events: Send + Sync + 'static {
     fn left(&self, last: HighWaterMark);
 }
 
-/// A guard that ends both streams of a link's connection when it is dropped.
+/// The streams to a worker. Requests in different lanes may overtake each other.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Lane {
+    Small,
+    /// Large requests, and healing, whose replies are large.
+    Bulk,
+    /// The puts that no client waits for.
+    Upkeep,
+}
+
+/// A guard that ends all streams of a link's connection when it is dropped.
 struct Closing<'a>(&'a Link);
 
 impl Drop for Closing<'_> {
@@ -111,7 +122,7 @@ struct ReportedState {
 pub struct Link {
     worker: WorkerIx,
     id: WorkerId,
-    lanes: [Arc<Outbox>; 2],
+    lanes: [Arc<Outbox>; 3],
     connected: AtomicBool,
     /// The durable journal seq in the worker's last reply; 0 if there was none on this connection.
     journal_seq: AtomicU64,
@@ -186,17 +197,26 @@ impl Link {
         &self.id
     }
 
-    /// Queues a request. Call [`Link::flush`] after a round of pushes. A `deferred` put may be held
-    /// longer.
-    pub fn push(&self, id: u64, request: ReplicaRequest, deferred: bool, now: Instant) -> Result<(), Full> {
-        // Healing is never urgent, and its replies are large.
-        let bulk = request.weight() > BULK_BYTES || matches!(request, ReplicaRequest::Sync(_));
+    /// Queues a request. Call [`Link::flush`] after a round of pushes.
+    pub fn push(
+        &self,
+        id: u64,
+        request: ReplicaRequest,
+        priority: Priority,
+        now: Instant,
+    ) -> Result<(), Full> {
+        let lane = match request {
+            _ if priority.is_upkeep => Lane::Upkeep,
+            ReplicaRequest::Sync(_) => Lane::Bulk,
+            _ if request.weight() > BULK_BYTES => Lane::Bulk,
+            _ => Lane::Small,
+        };
         let spans = tercet_proto::trace::call(&request);
         if !spans.is_empty() {
             spans.iter().for_each(|span| span.set("tercet.worker", self.id.to_string()));
             self.spans.with(|open| open.insert(id, spans));
         }
-        let pushed = self.lanes[usize::from(bulk)].push(id, request, deferred, now);
+        let pushed = self.lanes[lane as usize].push(id, request, priority.is_deferred, now);
         if pushed.is_err() {
             self.end_spans(&[(id, ReplicaReply::Refused(Refusal::Busy))]);
         }
@@ -394,15 +414,15 @@ impl Link {
             .keep_alive_while_idle(true)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW);
-        // A connection per lane: a large value must not hold up the small ones in the socket
-        // either.
+        // The small lane has a connection of its own, so that nothing holds it up in the socket either.
         let small = grpc::connect(&endpoint, tls.cloned()).await?;
         let bulk = grpc::connect(&endpoint, tls.cloned()).await?;
         *self.channel.lock() = Some(bulk.clone());
-        let [small_lane, bulk_lane] = &self.lanes;
+        let [small_lane, bulk_lane, upkeep_lane] = &self.lanes;
         let _closing = Closing(self);
-        let small_replies = self.open(small, small_lane, target).await?;
-        let bulk_replies = self.open(bulk.clone(), bulk_lane, target).await?;
+        let small_replies = self.open(small, Lane::Small, target).await?;
+        let bulk_replies = self.open(bulk.clone(), Lane::Bulk, target).await?;
+        let upkeep_replies = self.open(bulk.clone(), Lane::Upkeep, target).await?;
         if self.error().is_some() {
             echo::returns(client(bulk).echo(self.authorize(echo::padding()))).await?;
             *self.error.lock() = None;
@@ -415,6 +435,7 @@ impl Link {
         let mut parts = FuturesUnordered::from_iter([
             self.receive(small_lane, small_replies, events).boxed(),
             self.receive(bulk_lane, bulk_replies, events).boxed(),
+            self.receive(upkeep_lane, upkeep_replies, events).boxed(),
             self.probe(small_lane).boxed(),
         ]);
         parts.next().await.unwrap_or(Ok(()))
@@ -425,7 +446,7 @@ impl Link {
     async fn open(
         self: &Arc<Self>,
         channel: Channel,
-        lane: &Arc<Outbox>,
+        lane: Lane,
         target: &Target,
     ) -> Result<tonic::Streaming<v1::ReplyBatch>, LinkError> {
         let mut request = self.authorize(self.clone().messages(lane));
@@ -435,14 +456,11 @@ impl Link {
         Ok(stream.map_err(|_| LinkError::Silent)??.into_inner())
     }
 
-    fn messages(
-        self: Arc<Self>,
-        lane: &Arc<Outbox>,
-    ) -> impl futures_util::Stream<Item = RequestBatch> + use<> {
-        lane.open().map(move |batch| self.message(batch))
+    fn messages(self: Arc<Self>, lane: Lane) -> impl futures_util::Stream<Item = RequestBatch> + use<> {
+        self.lanes[lane as usize].open().map(move |batch| self.message(lane, batch))
     }
 
-    fn message(&self, batch: Batch) -> RequestBatch {
+    fn message(&self, lane: Lane, batch: Batch) -> RequestBatch {
         self.batch_sizes.record(batch.len() as f64);
         let traces = self.spans.if_any(|open| {
             let traced = batch.iter().filter_map(|(id, _)| Some((*id, open.get(id)?)));
@@ -459,6 +477,7 @@ impl Link {
             frontend_time_ms: UnixMillis::now().0,
             frontend_time_limit_ms: time::floor_limit().map(|limit| limit.0),
             background_share: self.scheduler.share(),
+            upkeep: lane == Lane::Upkeep,
         }
     }
 

@@ -104,7 +104,9 @@ impl World {
             {
                 *lease = None;
             }
-            worker.submit(Arrival::new(stream.pack(), call.raw(), worker.rate.shown_at(self.now), request));
+            // No guarantee may depend on a request's class, so any request can get either.
+            let arrival = Arrival::new(stream.pack(), call.raw(), worker.rate.shown_at(self.now), request);
+            worker.submit(arrival.with_upkeep(call.raw().is_multiple_of(3)));
             self.pump(stream.worker);
         }
     }

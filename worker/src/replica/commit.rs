@@ -213,10 +213,10 @@ impl Replica {
         Some((id, batch))
     }
 
-    /// Returns the arrival time of the oldest put in a commit that is under way.
+    /// Returns the arrival time of the oldest put that a client waits for, in a commit that is under way.
     pub fn first_arrival_us(&self, id: CommitId) -> Option<u64> {
         let writers = self.commits.get(&id)?.taken.keys.iter().flat_map(|write| &write.writers);
-        writers.map(|writer| writer.ticket.arrived_us).min()
+        writers.filter(|writer| !writer.ticket.is_upkeep).map(|writer| writer.ticket.arrived_us).min()
     }
 
     /// Converts a queued write for the store.
@@ -236,6 +236,7 @@ impl Replica {
 
     pub fn on_commit(&mut self, id: CommitId, outcome: CommitOutcome) {
         let Some(InFlight { taken, promises, changes_ended }) = self.commits.remove(&id) else { return };
+        self.writes.commit_ended(&taken);
         for partition in taken.partitions() {
             self.partition_mut(partition).commits_ended += 1;
         }

@@ -168,6 +168,8 @@ pub struct Ticket {
     pub op: Op,
     /// When it arrived, in microseconds on the driver's clock.
     pub arrived_us: u64,
+    /// Whether no client waits for the request.
+    pub is_upkeep: bool,
 }
 
 /// A request with its row id, computed before taking any lock.
@@ -193,7 +195,7 @@ enum Body {
 
 impl Arrival {
     pub fn new(caller: u64, id: u64, arrived_us: u64, request: ReplicaRequest) -> Self {
-        let ticket = Ticket { caller, id, op: Op::of(&request), arrived_us };
+        let ticket = Ticket { caller, id, op: Op::of(&request), arrived_us, is_upkeep: false };
         let scope = request.scope();
         let hash = match &request {
             ReplicaRequest::Put { row } | ReplicaRequest::Replicate { row, .. } => row.key.hash(),
@@ -208,6 +210,12 @@ impl Arrival {
             request => Body::Request(request),
         };
         Self { ticket, scope, row_id: RowId { partition, hash }, cargo, body }
+    }
+
+    /// Says whether no client waits for the request. Such writes are committed apart from the others.
+    pub fn with_upkeep(mut self, is_upkeep: bool) -> Self {
+        self.ticket.is_upkeep = is_upkeep;
+        self
     }
 
     /// Whether its outcome depends on the [room on the disk](Replica::set_room).

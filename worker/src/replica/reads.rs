@@ -140,7 +140,7 @@ mod tests {
 
     fn ask(queue: &mut ReadQueue, n: u64) {
         let key = Key::new(Database::ZERO, format!("key{n}")).unwrap();
-        let ticket = Ticket { caller: 0, id: n, op: Op::Get, arrived_us: 0 };
+        let ticket = Ticket { caller: 0, id: n, op: Op::Get, arrived_us: 0, is_upkeep: false };
         let row_id = RowId::of(&key);
         let wanted = ReadRequest { epoch: Epoch(1), key, digest: false };
         queue.push(row_id, Asker::Reader { ticket, wanted });

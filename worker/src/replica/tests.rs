@@ -177,6 +177,11 @@ impl Rig {
         self.last
     }
 
+    fn submit_upkeep(&mut self, request: ReplicaRequest) {
+        self.last += 1;
+        self.replica.submit(Arrival::new(7, self.last, 0, request).with_upkeep(true));
+    }
+
     /// The answers since the last call, sorted by request.
     fn answers(&mut self) -> Vec<(u64, ReplicaReply)> {
         let mut answers: Vec<_> =

@@ -9,6 +9,9 @@
 //! take                      →  batch:   k1@7, k2@1            one transaction, one fsync
 //! submit k1@9               →  waiting: k1@9, parked until the batch has ended
 //! ```
+//!
+//! The writes of upkeep have commits of their own, one at a time. So a client's put shares no long statement, and finds a
+//! free writer. While both classes wait they take turns, so that neither starves.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -39,6 +42,13 @@ pub(super) struct KeyWrite {
     pub(super) writers: SmallVec<[Writer; 1]>,
 }
 
+impl KeyWrite {
+    /// Whether no client waits for this write. One that does lends it its class.
+    fn is_upkeep(&self) -> bool {
+        self.writers.iter().all(|writer| writer.ticket.is_upkeep)
+    }
+}
+
 /// The flush ballot to commit for a partition, with the requests that wait for it or for a lower flush of that
 /// partition.
 #[derive(Debug)]
@@ -56,6 +66,7 @@ pub(super) struct Taken {
     pub(super) keys: Vec<KeyWrite>,
     /// The flushes to write, sorted by partition, each partition once.
     pub(super) flushes: Vec<FlushWrite>,
+    is_upkeep: bool,
 }
 
 #[derive(Default)]
@@ -68,8 +79,13 @@ struct KeyState {
 pub(super) struct WriteQueue {
     /// The state of each key that has a write waiting, a write being committed, or both.
     keys: HashMap<RowId, KeyState>,
-    /// The keys that have a waiting write and none being committed, oldest first. The next batch is taken from these.
-    ready: VecDeque<RowId>,
+    /// The keys that have a waiting write and none being committed, oldest first, and indexed by
+    /// [`KeyWrite::is_upkeep`]. The next batch is taken from one of the two.
+    ready: [VecDeque<RowId>; 2],
+    /// Whether a commit of upkeep is under way.
+    is_upkeep_in_flight: bool,
+    /// Whether the last batch that was taken was one of upkeep.
+    was_upkeep_last: bool,
     flushes: BTreeMap<PartitionId, FlushWrite>,
     /// The number of accepted write requests that have not ended, whether waiting or being committed. `bytes` is their
     /// total size.
@@ -87,7 +103,15 @@ impl WriteQueue {
     }
 
     pub(super) fn is_ready(&self) -> bool {
-        !self.ready.is_empty() || !self.flushes.is_empty()
+        self.are_clients_ready() || self.is_upkeep_ready()
+    }
+
+    fn are_clients_ready(&self) -> bool {
+        !self.ready[0].is_empty() || !self.flushes.is_empty()
+    }
+
+    fn is_upkeep_ready(&self) -> bool {
+        !self.ready[1].is_empty() && !self.is_upkeep_in_flight
     }
 
     /// Counts an accepted write against the queue's limits, even if it cannot be queued yet. [`Self::ended`] counts it
@@ -112,13 +136,17 @@ impl WriteQueue {
                 if row.ballot > waiting.row.ballot {
                     waiting.row = row;
                 }
+                if !writer.ticket.is_upkeep && !state.is_in_flight && waiting.is_upkeep() {
+                    self.ready[1].retain(|other| *other != row_id);
+                    self.ready[0].push_back(row_id);
+                }
                 waiting.writers.push(writer);
             }
             None => {
                 let writers = SmallVec::from_buf([writer]);
                 state.waiting = Some(KeyWrite { row_id, row, writers });
                 if !state.is_in_flight {
-                    self.ready.push_back(row_id);
+                    self.ready[usize::from(writer.ticket.is_upkeep)].push_back(row_id);
                 }
             }
         }
@@ -141,25 +169,35 @@ impl WriteQueue {
         }
     }
 
-    /// Takes the next batch to commit: all waiting flushes, and the oldest ready rows up to `rows_max` rows and
-    /// `bytes_max` bytes. A single row may exceed `bytes_max`.
+    /// Takes the next batch to commit: the oldest ready rows of one class, up to `rows_max` rows and `bytes_max` bytes.
+    /// A single row may exceed `bytes_max`. All waiting flushes go with the clients' rows.
     pub(super) fn take(&mut self, rows_max: usize, bytes_max: usize) -> Taken {
-        let mut keys = Vec::with_capacity(self.ready.len().min(rows_max));
+        let is_upkeep = self.is_upkeep_ready() && !(self.was_upkeep_last && self.are_clients_ready());
+        self.was_upkeep_last = is_upkeep;
+        self.is_upkeep_in_flight |= is_upkeep;
+        let ready = &mut self.ready[usize::from(is_upkeep)];
+        let mut keys = Vec::with_capacity(ready.len().min(rows_max));
         let mut bytes = 0;
         while keys.len() < rows_max {
-            let Some(row_id) = self.ready.front() else { break };
+            let Some(row_id) = ready.front() else { break };
             let Some(state) = self.keys.get_mut(row_id) else { break };
             let Some(write) = state.waiting.take_if(|w| bytes == 0 || bytes + w.row.weight() <= bytes_max)
             else {
                 break;
             };
             state.is_in_flight = true;
-            self.ready.pop_front();
+            ready.pop_front();
             bytes += write.row.weight();
             keys.push(write);
         }
         keys.sort_unstable_by_key(|write| write.row_id);
-        Taken { keys, flushes: std::mem::take(&mut self.flushes).into_values().collect() }
+        let flushes = if is_upkeep { BTreeMap::new() } else { std::mem::take(&mut self.flushes) };
+        Taken { keys, flushes: flushes.into_values().collect(), is_upkeep }
+    }
+
+    /// Records that the commit of a batch has ended, whatever its outcome.
+    pub(super) fn commit_ended(&mut self, taken: &Taken) {
+        self.is_upkeep_in_flight &= !taken.is_upkeep;
     }
 
     /// Records that a key's commit has ended. If another write of the key is waiting, it becomes ready for the next
@@ -168,8 +206,8 @@ impl WriteQueue {
         let Entry::Occupied(mut entry) = self.keys.entry(*row_id) else { return };
         let state = entry.get_mut();
         state.is_in_flight = false;
-        if state.waiting.is_some() {
-            self.ready.push_back(*row_id);
+        if let Some(waiting) = &state.waiting {
+            self.ready[usize::from(waiting.is_upkeep())].push_back(*row_id);
         } else {
             entry.remove();
         }
@@ -178,7 +216,7 @@ impl WriteQueue {
     /// Removes and returns all write requests that wait in the queue, in ticket order. Writes that are being committed
     /// are not affected.
     pub(super) fn drain_waiting(&mut self) -> Vec<Writer> {
-        self.ready.clear();
+        self.ready.iter_mut().for_each(VecDeque::clear);
         let mut writers: Vec<Writer> = Vec::new();
         for flush in std::mem::take(&mut self.flushes).into_values() {
             writers.extend(flush.writers);

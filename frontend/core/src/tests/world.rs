@@ -128,8 +128,8 @@ impl World {
         if std::mem::take(&mut core.out.read_index_due) {
             core.prove();
         }
-        for Outgoing { worker, call, request, deferred } in core.out.sends.drain(..) {
-            self.deferred_to.extend(deferred.then_some(worker));
+        for Outgoing { worker, call, request, priority } in core.out.sends.drain(..) {
+            self.deferred_to.extend(priority.is_deferred.then_some(worker));
             self.wire.push(Packet::Request { frontend, worker, call, request });
         }
         let completions = std::mem::take(&mut core.out.completions);

@@ -153,12 +153,22 @@ impl Transactions {
         self.checkpoint_window = window;
     }
 
-    /// Returns the bytes that this checkpoint may have in flight. It does not yield if somebody waits for it. Otherwise
-    /// it gets more than the scheduler's window as far as it falls behind the writers, which it should outrun by two to
-    /// one. So its work stays even, and the delay that it causes slows down the bulk writers who made that work.
+    /// Returns the scheduler's window while checkpoints yield to clients. They do not if somebody waits for one.
+    pub(super) fn checkpoint_steps(&self) -> Option<f64> {
+        self.checkpoint_window.filter(|_| !self.is_closing && !self.barriers.want_checkpoint())
+    }
+
+    /// Whether this key is put only for a checkpoint that yields to clients.
+    pub(super) fn is_put_yielding(&self, at: EntryId) -> bool {
+        let entry = &self.entries[at];
+        entry.checkpoint_share.is_some() && !entry.is_recovered() && self.checkpoint_steps().is_some()
+    }
+
+    /// Returns the bytes that this checkpoint may have in flight. While it yields, it gets more than the scheduler's
+    /// window as far as it falls behind the writers, which it should outrun by two to one. So its work stays even, and
+    /// the delay that it causes slows down the bulk writers who made that work.
     fn window_bytes(&self, checkpoint: &Checkpoint) -> usize {
-        let is_awaited = self.is_closing || self.barriers.want_checkpoint();
-        let Some(steps) = self.checkpoint_window.filter(|_| !is_awaited) else { return WINDOW_BYTES };
+        let Some(steps) = self.checkpoint_steps() else { return WINDOW_BYTES };
         let applied = checkpoint.progress() * checkpoint.segment.weight as f64;
         let behind = (self.segment.weight as f64 - applied / 2.0) / self.limits.segment_max as f64;
         WINDOW_BYTES.min((steps * STEP_BYTES as f64).max(behind * WINDOW_BYTES as f64) as usize)

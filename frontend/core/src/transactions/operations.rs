@@ -72,6 +72,7 @@ struct Operation {
     seen: Option<(Row, bool)>,
     /// Whether the base was not the expected one, so that nothing was written.
     is_refused: bool,
+    is_upkeep: bool,
     purpose: Purpose,
     inbox: Inbox,
 }
@@ -136,6 +137,10 @@ impl Update for Operation {
         true
     }
 
+    fn is_upkeep(&self) -> bool {
+        self.is_upkeep
+    }
+
     fn finish(self: Box<Self>, outcome: Result<Written, OpError>) {
         let (result, row) = match (outcome, self.seen) {
             (Err(error), _) => (Err(error.into()), None),
@@ -162,8 +167,13 @@ impl Transactions {
 
     pub(super) fn operation(&self, key: Key, write: Write, purpose: Purpose) -> WriteOp {
         let blind = matches!(write, Write::Put(_) | Write::Edit { base: Some(_), .. });
-        let update =
-            Box::new(Operation { write, seen: None, is_refused: false, purpose, inbox: self.inbox.clone() });
+        let is_upkeep = match purpose {
+            Purpose::Apply(at, _) => self.is_put_yielding(at),
+            Purpose::Cleanup => self.checkpoint_steps().is_some(),
+            _ => false,
+        };
+        let inbox = self.inbox.clone();
+        let update = Box::new(Operation { write, seen: None, is_refused: false, is_upkeep, purpose, inbox });
         WriteOp { key, blind, update }
     }
 

@@ -22,6 +22,56 @@ fn a_write_raises_the_promise_in_its_own_transaction() {
     assert_eq!(rig.take().1.promises, [], "durable by now");
 }
 
+fn seqs((_, batch): &(CommitId, CommitBatch)) -> Vec<u64> {
+    let mut seqs = Vec::from_iter(batch.rows.iter().map(|write| write.row.ballot.seq));
+    seqs.sort_unstable();
+    seqs
+}
+
+#[test]
+fn upkeep_has_commits_of_its_own_and_only_one_at_a_time() {
+    let mut rig = Rig::new();
+    rig.submit_upkeep(put("a", 1, 1));
+    rig.submit(put("b", 1, 2));
+    let (upkeep, client) = (rig.take(), rig.take());
+    assert_eq!([seqs(&upkeep), seqs(&client)], [[1], [2]]);
+    rig.submit_upkeep(put("c", 1, 3));
+    rig.committed(client);
+    assert!(rig.replica.next_commit().is_none(), "the second writer stays free for clients");
+    rig.committed(upkeep);
+    assert_eq!(seqs(&rig.take()), [3]);
+}
+
+#[test]
+fn a_single_writer_serves_clients_and_upkeep_in_turn() {
+    let mut rig = Rig::new();
+    let order = [1, 3, 5, 7].map(|seq| {
+        rig.submit_upkeep(put(&format!("upkeep{seq}"), 1, seq));
+        rig.submit(put(&format!("client{seq}"), 1, seq + 1));
+        let batch = rig.take();
+        let seqs = seqs(&batch);
+        rig.committed(batch);
+        seqs
+    });
+    assert_eq!(order, [vec![1], vec![2, 4], vec![3, 5], vec![6, 8]]);
+}
+
+#[test]
+fn a_write_of_upkeep_that_a_client_joins_takes_on_its_class() {
+    let mut rig = Rig::new();
+    rig.submit_upkeep(put("a", 1, 1));
+    let running = rig.take();
+    rig.submit_upkeep(put("b", 1, 2));
+    rig.submit(put("b", 1, 3));
+    assert_eq!(seqs(&rig.take()), [3]);
+    rig.submit_upkeep(put("a", 1, 4));
+    rig.submit(put("a", 1, 5));
+    rig.submit_upkeep(put("c", 1, 6));
+    rig.committed(running);
+    assert_eq!([seqs(&rig.take()), seqs(&rig.take())], [[6], [5]]);
+    assert!(rig.replica.next_commit().is_none());
+}
+
 #[test]
 fn a_batch_holds_each_key_once_sorted_and_at_its_highest_ballot() {
     let mut rig = Rig::new();
@@ -368,7 +418,7 @@ fn two_keys_of_one_hash_are_not_merged() {
     let row_id = RowId::of(&first.key);
     for row in [first, second] {
         rig.last += 1;
-        let ticket = Ticket { caller: 7, id: rig.last, op: Op::Put, arrived_us: 0 };
+        let ticket = Ticket { caller: 7, id: rig.last, op: Op::Put, arrived_us: 0, is_upkeep: false };
         rig.replica.put(ticket, row_id, row).unwrap();
     }
     assert_eq!(rig.answers(), [(2, refused(Refusal::KeyCollision))]);
