@@ -39,7 +39,8 @@ pub(crate) fn is_overdrawn(headroom: &Headroom) -> bool {
     headroom.resident().saturating_sub(headroom.ceiling()) > headroom.ceiling() / OVERDRAFT_DIVISOR
 }
 
-/// Returns `false` only if `reply` is longer than [`OUTPUT_BYTES_MAX`] in every version of RESP.
+/// Returns `false` only if `reply` is longer than [`OUTPUT_BYTES_MAX`] in every version of RESP. A string of just that
+/// size fits, since it is a common one.
 pub(crate) fn can_fit(reply: &Reply) -> bool {
     /// The type and the line end, which every element has. A string has as much again, for its length and its end.
     const FRAME_BYTES_MIN: usize = 3;
@@ -58,7 +59,7 @@ pub(crate) fn can_fit(reply: &Reply) -> bool {
         }
     }
 
-    room_after(OUTPUT_BYTES_MAX, reply).is_some()
+    room_after(OUTPUT_BYTES_MAX + 2 * FRAME_BYTES_MIN, reply).is_some()
 }
 
 /// The encoded replies and pushes that wait to be sent to one client.
