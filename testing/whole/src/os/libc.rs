@@ -44,9 +44,14 @@ unsafe extern "C" fn clock_gettime(id: libc::clockid_t, time: *mut libc::timespe
         // SAFETY: the system call has the contract of this function.
         return unsafe { libc::syscall(libc::SYS_clock_gettime, id, time) } as c_int;
     }
-    let is_wall_clock = matches!(id, libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE);
-    let now =
-        clock::now() + if is_wall_clock { clock::with_wall_error(WALL_CLOCK_START) } else { UPTIME_START };
+    let now = match id {
+        libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE => {
+            clock::now() + clock::with_wall_error(WALL_CLOCK_START)
+        }
+        // Computing takes no simulated time.
+        libc::CLOCK_THREAD_CPUTIME_ID | libc::CLOCK_PROCESS_CPUTIME_ID => std::time::Duration::ZERO,
+        _ => clock::now() + UPTIME_START,
+    };
     // SAFETY: the caller passes room for a `timespec`.
     unsafe { time.write(libc::timespec { tv_sec: now.as_secs() as _, tv_nsec: now.subsec_nanos() as _ }) };
     0
