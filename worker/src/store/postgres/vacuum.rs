@@ -90,9 +90,9 @@ pub(super) async fn await_older_snapshots(session: &Session) -> Result<(), Store
 /// writers wait for the room, or soon will.
 pub(super) async fn vacuum_all(session: &Session) -> Result<(), StoreError> {
     let _step = session.scheduler.step(Job::Vacuum).await;
-    // The connection does not go back to the pool with this setting.
+    // The connection does not go back to the pool with these settings. A routine vacuum may hold a table for long.
     let client = deadpool_postgres::Client::take(session.writers.get().await?);
-    within(session.timeout, client.batch_execute("SET statement_timeout = 0")).await?;
+    within(session.timeout, client.batch_execute("SET statement_timeout = 0; SET lock_timeout = 0")).await?;
     within(BULK_TIMEOUT, client.batch_execute("VACUUM (PARALLEL 0) tercet.entry, tercet.piece, tercet.redo"))
         .await
 }
