@@ -7,6 +7,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 use tercet_common::{BodyId, Content, PARTITIONS, Piece, ReplicaRequest};
@@ -173,7 +174,13 @@ impl Engine {
         let search = async {
             let _gate = self.pass()?;
             self.bodies.forget_old_uses(Instant::now()).await;
-            self.store.loose_bodies().await
+            // The search waits for steps, and must not hold up the reopening of a lost store meanwhile.
+            let mut open = self.watch_open();
+            tokio::select! {
+                biased;
+                loose = self.store.loose_bodies() => loose,
+                () = open.wait_for(|is_open| !is_open).map(drop) => Ok(Vec::new()),
+            }
         };
         let Some(loose) = stop.run_until_cancelled(search).await.transpose()? else { return Ok(()) };
         let began = Instant::now();
