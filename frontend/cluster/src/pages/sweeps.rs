@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt, stream};
@@ -25,6 +25,10 @@ use super::super::scan::listing::list;
 
 /// The time between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_secs(5);
+/// The duration from which a round's search becomes urgent, and the further time after which it no longer yields. A
+/// slow round lets the next one grow, and deletes nothing until its search has ended.
+const SLOW_SEARCH: Duration = Duration::from_secs(10);
+const SEARCH_OVERTIME_MAX: Duration = Duration::from_secs(40);
 /// The fewest rounds from one routine stretch to the next.
 const ROUNDS_PER_STRETCH: usize = 4;
 /// A routine stretch is followed by one more round without a stretch for each this many of its keys. Each key costs
@@ -56,10 +60,11 @@ impl Cluster {
             if self.is_room_awaited() {
                 doublings = DOUBLINGS_MAX;
             }
-            let mut listed = self.list_written().await;
+            let began = Instant::now();
+            let mut listed = self.list_written(began).await;
             let has_stretch = doublings > 0 || round >= stretch_round;
             if has_stretch {
-                let (stretch, next) = self.list_pages(next_stretch, STRETCH_PAGES << doublings).await;
+                let (stretch, next) = self.list_pages(next_stretch, STRETCH_PAGES << doublings, began).await;
                 let pages = stretch.values().map(Vec::len).sum();
                 stretch_round = round + rounds_to_next_stretch(stretch.len(), pages);
                 listed.extend(stretch);
@@ -67,7 +72,7 @@ impl Cluster {
             }
             let (mut keys, mut sweeps) = (listed.into_values(), Vec::new());
             while keys.len() > 0 {
-                let _step = self.search_step().await;
+                let _step = self.search_step(began).await;
                 let marks = Vec::from_iter(keys.by_ref().take(KEYS_AT_ONCE).map(|pages| self.mark(pages)));
                 // After an error, a later stretch finds the key again.
                 sweeps.extend(join_all(marks).await.into_iter().flatten());
@@ -91,18 +96,19 @@ impl Cluster {
         self.hub.size_limit().are_disks_short.load(Ordering::Relaxed)
     }
 
-    /// Waits for the next step of the search for garbage. Deleting it takes no steps, because that must keep up with
-    /// the writers.
-    async fn search_step(&self) -> Step {
-        self.report(Job::PageSearch, Backlog::urgent(self.is_room_awaited().into()));
+    /// Waits for the next step of the search for garbage that `began` at this time. Deleting it takes no steps, because
+    /// that must keep up with the writers.
+    async fn search_step(&self, began: Instant) -> Step {
+        let overtime = began.elapsed().saturating_sub(SLOW_SEARCH).div_duration_f64(SEARCH_OVERTIME_MAX);
+        self.report(Job::PageSearch, Backlog::urgent(overtime.max(self.is_room_awaited().into())));
         self.hub.scheduler().step(Job::PageSearch).await
     }
 
-    async fn list_written(self: &Arc<Self>) -> Listed {
+    async fn list_written(self: &Arc<Self>, began: Instant) -> Listed {
         let (mut written, mut listed): (BTreeSet<_>, _) =
             (std::mem::take(&mut self.pages.written.lock()), Listed::new());
         while let Some(first) = written.first() {
-            let (found, next) = self.list_pages(first.partition, 0).await;
+            let (found, next) = self.list_pages(first.partition, 0, began).await;
             listed.extend(found.into_iter().filter(|(owner, _)| written.contains(owner)));
             written = next.map(|next| written.split_off(&RowId::start_of(next))).unwrap_or_default();
         }
@@ -111,11 +117,16 @@ impl Cluster {
 
     /// Lists whole partitions from `first` on, at least one, until it has `count` pages. Also returns
     /// the next partition. One that cannot be listed is skipped.
-    async fn list_pages(self: &Arc<Self>, first: PartitionId, count: usize) -> (Listed, Option<PartitionId>) {
+    async fn list_pages(
+        self: &Arc<Self>,
+        first: PartitionId,
+        count: usize,
+        began: Instant,
+    ) -> (Listed, Option<PartitionId>) {
         let filter = KeyFilter { database: Database::PAGES, ..KeyFilter::default() };
         let (mut from, mut listed, mut seen) = (RowId::start_of(first), Listed::new(), 0);
         loop {
-            let _step = self.search_step().await;
+            let _step = self.search_step(began).await;
             let found = list(self, from, LISTED_AT_ONCE, &filter, UnixMillis::now()).await;
             let Some(found) = self.hub.background().note("looking for unused pages", found) else {
                 return (listed, PartitionId::new(from.partition.get() + 1));
