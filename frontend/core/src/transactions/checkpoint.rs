@@ -161,7 +161,8 @@ impl Transactions {
     /// Whether this key is put only for a checkpoint that yields to clients.
     pub(super) fn is_put_yielding(&self, at: EntryId) -> bool {
         let entry = &self.entries[at];
-        entry.checkpoint_share.is_some() && !entry.is_recovered() && self.checkpoint_steps().is_some()
+        let is_awaited = entry.is_recovered() || entry.first_in_queue().is_some();
+        entry.checkpoint_share.is_some() && !is_awaited && self.checkpoint_steps().is_some()
     }
 
     /// Returns the bytes that this checkpoint may have in flight. While it yields, it gets more than the scheduler's
