@@ -19,8 +19,12 @@ use super::scan::count;
 use super::scan::exact::{self, ExactCount};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// The time between two counts, unless many writes follow a quiet time.
+/// The usual time between two counts, unless many writes follow a quiet time.
 const COUNT_INTERVAL: Duration = Duration::from_secs(2);
+/// The longest time between two counts while clients write. Short of that, a count stays until the writes since then
+/// could have changed it by one part in [`STALE_PARTS`], because each count takes the workers' time from those clients.
+const COUNT_INTERVAL_MAX: Duration = Duration::from_secs(15);
+const STALE_PARTS: u64 = 100;
 /// The threshold for a small number of keys or writes. With fewer keys than this, and fewer writes
 /// since the last count, an outdated count is not shown: applications' tests expect INFO to include
 /// their writes.
@@ -58,6 +62,11 @@ enum Basis {
 
 fn total(counts: &KeyCounts) -> u64 {
     counts.values().map(|count| count.live).sum()
+}
+
+/// Returns the time for which a count of this many keys stays, after so many writes.
+fn interval(keys: u64, written: u64, are_writing: bool) -> Duration {
+    if are_writing && written < keys / STALE_PARTS { COUNT_INTERVAL_MAX } else { COUNT_INTERVAL }
 }
 
 impl Census {
@@ -174,13 +183,15 @@ impl Cluster {
 
     /// Keeps the count recent, for as long as it is polled.
     pub(crate) async fn run_census(self: &Arc<Self>) {
-        let (mut counted_at, mut was_quiet) = (None::<Instant>, true);
+        let (mut counted_at, mut was_quiet, mut writes_seen) = (None::<Instant>, true, 0);
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            let last = self.census.last.lock().as_ref().map(|last| (last.writes, last.basis == Basis::Exact));
-            let (written, was_exact) =
-                last.map_or((u64::MAX, false), |(at, exact)| (self.census.writes() - at, exact));
-            let is_due = counted_at.is_none_or(|at| at.elapsed() >= COUNT_INTERVAL)
+            let (written, keys, was_exact) =
+                self.census.last.lock().as_ref().map_or((u64::MAX, 0, false), |last| {
+                    (self.census.writes() - last.writes, total(&last.counts), last.basis == Basis::Exact)
+                });
+            let are_writing = std::mem::replace(&mut writes_seen, self.census.writes()) != writes_seen;
+            let is_due = counted_at.is_none_or(|at| at.elapsed() >= interval(keys, written, are_writing))
                 || was_quiet && written >= FEW_KEYS;
             if !self.is_recovered() || !is_due || was_exact && written == 0 {
                 continue;
@@ -212,6 +223,15 @@ mod tests {
             census.emptied(Databases::CLIENTS);
             census.record(Counted { counts, writes: 0, basis: Basis::Exact });
             assert_eq!(census.recent(|_| true), None, "a count from before the flush is ignored");
+        }
+    }
+
+    #[test]
+    fn a_count_stays_longer_only_while_few_writes_go_to_many_keys() {
+        assert_eq!(interval(1_000_000, 9_999, true), COUNT_INTERVAL_MAX);
+        for (keys, written, are_writing) in [(1_000_000, 10_000, true), (1_000_000, 1, false), (50, 1, true)]
+        {
+            assert_eq!(interval(keys, written, are_writing), COUNT_INTERVAL);
         }
     }
 
