@@ -44,6 +44,9 @@ const COMPLETE_SHARE: usize = 4;
 /// The time since the last configuration after which copied partitions are switched to their new
 /// replicas, however few they are. A drained worker also stays in the ring for this long.
 const COMPLETE_EVERY: Duration = Duration::from_secs(5);
+/// The least time between two switches while further copies run beside interactive clients. Each switch holds up the
+/// writes of its partitions for several commits, and all writes if the transaction log is among them.
+const COMPLETE_BESIDE_CLIENTS_EVERY: Duration = Duration::from_secs(30);
 /// How long to wait for puts in flight before changing their partition anyway. They are not lost:
 /// the new epoch determines their outcome.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(300);
@@ -259,17 +262,24 @@ impl Driver {
     /// partitions are completed in batches, and a drained worker stays in the ring for a moment, so
     /// that every frontend learns that it left on an operator's order.
     fn is_due(&self, change: &Change) -> bool {
-        let can_wait = match &change.what {
+        let pause = match &change.what {
+            ChangeKind::Complete if change.next.is_stable() => None,
+            ChangeKind::Complete
+                if self.healer.is_copying() && self.cluster.hub.scheduler().share().is_some() =>
+            {
+                Some(COMPLETE_BESIDE_CLIENTS_EVERY)
+            }
             ChangeKind::Complete => {
                 let left = self.config.joint_partitions().count();
-                !change.next.is_stable() && change.partitions * COMPLETE_SHARE < left
+                (change.partitions * COMPLETE_SHARE < left).then_some(COMPLETE_EVERY)
             }
             ChangeKind::Out(worker) if change.partitions == 0 => {
-                self.config.index_of(worker).is_some_and(|index| self.config.members[index].leaving)
+                let index = self.config.index_of(worker);
+                index.is_some_and(|index| self.config.members[index].leaving).then_some(COMPLETE_EVERY)
             }
-            _ => false,
+            _ => None,
         };
-        !can_wait || self.last_change.is_none_or(|at| at.elapsed() >= COMPLETE_EVERY)
+        pause.zip(self.last_change).is_none_or(|(pause, at)| at.elapsed() >= pause)
     }
 
     fn waits(&mut self, why: Option<Wait>) {

@@ -176,6 +176,10 @@ impl Tasks {
         self.copied.contains(name)
     }
 
+    pub(super) fn is_copying(&self) -> bool {
+        self.names.values().any(|task| task.kind == Kind::Copy)
+    }
+
     /// Checks the workers' state, advances journal positions and publishes the backlog.
     pub(super) fn look(&mut self, members: &MembersView) {
         let now = self.now();
