@@ -107,7 +107,7 @@ impl Job {
     pub(crate) const fn step_time(self) -> Duration {
         Duration::from_millis(match self {
             _ if self.runs_in_workers() => 5,
-            Self::Backup | Self::BaseBackup | Self::SiteCopy => 100,
+            Self::Backup | Self::BaseBackup | Self::SiteCopy => 40,
             _ => 30,
         })
     }

@@ -15,7 +15,7 @@ const IDLE_AFTER: Duration = Duration::from_secs(3);
 /// The size of the first step of a job that was idle, as a part of its largest step.
 const SIZE_AT_FIRST: f64 = 0.125;
 /// The smallest step, as a part of the largest. The time of smaller ones would all go to their round trips.
-const SIZE_MIN: f64 = 0.1;
+const SIZE_MIN: f64 = 0.06;
 
 #[derive(Default)]
 pub(super) struct Steps {

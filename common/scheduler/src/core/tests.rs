@@ -142,7 +142,7 @@ fn a_step_that_hangs_keeps_the_next_one_out_only_briefly() {
 
 #[test]
 fn steps_are_sized_by_their_measured_cost() {
-    for largest in [150 * MS, 900 * MS] {
+    for largest in [60 * MS, 600 * MS] {
         let (mut core, mut now, mut took) = (Core::default(), Duration::ZERO, Duration::ZERO);
         for _ in 0..30 {
             core.share.follow(1.0, now);
