@@ -198,7 +198,7 @@ pub(super) fn plan_worker(reader: &Reader<'_>, config: &mut tercet_worker::Confi
     let total = memory.max(MEMORY_MIN);
     let usable = total - PROGRAM_BYTES - MEMTABLE_BYTES - reserve(total);
 
-    // Writes and copied rows have a queue each, and a frontend has two streams.
+    // Writes and copied rows have a queue each, and a frontend has two streams with large replies.
     let chosen = (usable / 5).min(usual.queue_bytes_max);
     config.reply_bytes_max = (usable / 8).min(usual.reply_bytes_max);
     let others =
