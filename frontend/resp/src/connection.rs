@@ -40,7 +40,7 @@ use tercet_session::pipeline::Call;
 use tokio::time::Sleep;
 
 use self::moving::Moving;
-use super::output::{Output, can_fit, is_overdrawn};
+use super::output::{OUTPUT_BYTES_MAX, Output, can_fit, is_overdrawn};
 use super::push::{Pusher, send_before_reply};
 use super::scanner::{Limits, Scanner};
 use super::socket::{PIPELINE_TOO_LONG, READ_BYTES, Transport, read_into};
@@ -224,7 +224,7 @@ impl<S: Transport> Connection<S> {
             // with a standby.
             let is_due = self.output.len() >= FLUSH_BYTES
                 && self.long_reply.as_ref().is_none_or(|long| long.is_streamed);
-            if !progress && !self.output_can_wait() || is_due || self.output.is_full() {
+            if !progress && !self.output_can_wait() || is_due || self.output.len() >= OUTPUT_BYTES_MAX {
                 match self.poll_write(cx) {
                     Ok(wrote) => progress |= wrote,
                     Err(_) => return Poll::Ready(End::SlowReader),
@@ -346,8 +346,10 @@ impl<S: Transport> Connection<S> {
     /// Returns whether more replies may be encoded. A full output buffer normally stops that, but
     /// not during a hand-over or the move of a shard, which must not wait for a slow reader.
     fn may_add_output(&self) -> bool {
-        let is_streaming = self.long_reply.as_ref().is_some_and(|long| long.is_streamed);
-        let has_room = if is_streaming { self.output.len() < FLUSH_BYTES } else { !self.output.is_full() };
+        let has_room = match &self.long_reply {
+            Some(long) => self.output.len() < if long.is_streamed { FLUSH_BYTES } else { OUTPUT_BYTES_MAX },
+            None => !self.output.is_full(),
+        };
         has_room || self.is_leaving() || self.dispatcher.gateway.has_leaving_shard()
     }
 

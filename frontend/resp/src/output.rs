@@ -19,6 +19,9 @@ use crate::socket::Transport;
 /// The size of a connection's unsent output, in bytes, from which no reply is added and no command
 /// is started.
 pub const OUTPUT_BYTES_MAX: usize = 1024 * 1024;
+/// That size for a client that is behind, while over half of the frontend's memory is in use. No budget counts the
+/// buffers, and those of a few hundred such clients would take the rest.
+const TIGHT_BYTES_MAX: usize = 64 * 1024;
 /// How long output may wait for its client while the frontend [is near its ceiling](is_near_ceiling) of memory.
 const STALL_AT_CEILING_MAX: Duration = Duration::from_secs(1);
 /// That time while the frontend [is overdrawn](is_overdrawn). Even a prompt client needs a round trip to make room.
@@ -68,6 +71,8 @@ pub struct Output {
     pub buf: BytesMut,
     /// Whether a write has had to wait for the client since the output was last empty.
     is_stalled: bool,
+    /// Whether over half of the frontend's memory was in use at the last [check](Self::check_memory) of a stall.
+    is_tight: bool,
     /// Whether the stream still buffers bytes that it has accepted, as TLS does.
     is_flushing: bool,
     /// The timer for the next look at the frontend's memory, while the output is stalled.
@@ -84,7 +89,7 @@ impl Output {
     }
 
     pub fn is_full(&self) -> bool {
-        self.buf.len() >= OUTPUT_BYTES_MAX
+        self.buf.len() >= if self.is_stalled && self.is_tight { TIGHT_BYTES_MAX } else { OUTPUT_BYTES_MAX }
     }
 
     /// Whether some of the output has had to wait for the client.
@@ -122,6 +127,7 @@ impl Output {
             self.memory_check = None;
             return Ok(());
         }
+        self.is_tight = headroom.left() < headroom.ceiling() / 2;
         let patience = if is_overdrawn(headroom) { STALL_OVERDRAWN_MAX } else { STALL_AT_CEILING_MAX };
         let timer = self.memory_check.get_or_insert_with(|| Box::pin(sleep(patience)));
         if timer.deadline() > Instant::now() + patience {
@@ -175,6 +181,22 @@ mod tests {
             send().unwrap();
             sleep(2 * patience).await;
             assert_eq!(send().unwrap_err().kind(), io::ErrorKind::OutOfMemory);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_client_that_is_behind_gets_a_small_buffer_once_half_of_the_memory_is_used() {
+        for (resident, is_full) in [(400, false), (600, true)] {
+            let (headroom, (server, _client)) = (Headroom::new(1_000), duplex(PROGRESS_BYTES_MIN));
+            headroom.set_resident(resident);
+            let (mut server, mut output) = (Socket::new(server, Budget::new(0)), Output::default());
+            let cx = &mut Context::from_waker(std::task::Waker::noop());
+            output.buf.resize(2 * TIGHT_BYTES_MAX, 0);
+            output.check_memory(&headroom, cx).unwrap();
+            assert!(!output.is_full(), "the client is not behind yet");
+            while output.poll_write(&mut server, cx).unwrap() > 0 {}
+            output.check_memory(&headroom, cx).unwrap();
+            assert_eq!(output.is_full(), is_full);
         }
     }
 
