@@ -48,13 +48,23 @@ pub(super) fn backup(client: &mut Client, dir: &Path) -> anyhow::Result<Manifest
     }
 }
 
-/// Creates and locks the directory of a backup. Fails unless it is empty or holds an unfinished backup. The lock lasts
-/// as long as the returned file.
-pub(super) fn claim(dir: &Path) -> anyhow::Result<File> {
+/// The lock on the directory of a backup, which lasts until this is dropped.
+#[derive(Debug)]
+pub(super) struct Claim(File);
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        // Closing the file would not be enough while a process that another thread is starting still shares it.
+        _ = self.0.unlock();
+    }
+}
+
+/// Creates and locks the directory of a backup. Fails unless it is empty or holds an unfinished backup.
+pub(super) fn claim(dir: &Path) -> anyhow::Result<Claim> {
     let shown = dir.display();
     DirBuilder::new().recursive(true).mode(0o700).create(dir).with_context(|| format!("creating {shown}"))?;
-    let lock = File::open(dir)?;
-    let is_taken = matches!(lock.try_lock(), Err(std::fs::TryLockError::WouldBlock));
+    let lock = Claim(File::open(dir)?);
+    let is_taken = matches!(lock.0.try_lock(), Err(std::fs::TryLockError::WouldBlock));
     ensure!(!is_taken, "another backup is being written to {shown}");
     ensure!(!dir.join(MANIFEST).exists(), "{shown} holds a complete backup: choose a new directory");
     if !dir.join(PROGRESS).exists() {
