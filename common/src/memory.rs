@@ -71,7 +71,8 @@ impl Default for MemoryLimits {
     }
 }
 
-/// The memory that a process has left: its ceiling, less its resident size. Clones share their state.
+/// The memory that a process has left: its ceiling, less its resident size and all [`Earmark`]s. Clones share their
+/// state.
 ///
 /// Each kind of work has a limit of its own, but all kinds draw on the same memory, and the size of some is not known
 /// in advance. So one rule binds them together: *work may go on growing only while as much memory is left as it holds
@@ -80,6 +81,21 @@ impl Default for MemoryLimits {
 pub struct Headroom {
     ceiling: usize,
     resident: Arc<AtomicUsize>,
+    /// The sum of the bytes of all earmarks that exist.
+    earmarked: Arc<AtomicUsize>,
+}
+
+/// Memory that counts as used until this is dropped, because work that can no longer be refused is going to need it.
+/// The resident size alone would show that too late, if hundreds of clients begin such work at once.
+pub struct Earmark {
+    bytes: usize,
+    total: Arc<AtomicUsize>,
+}
+
+impl Drop for Earmark {
+    fn drop(&mut self) {
+        self.total.fetch_sub(self.bytes, Relaxed);
+    }
 }
 
 impl Headroom {
@@ -87,7 +103,7 @@ impl Headroom {
     pub const SMALL_BYTES: usize = MIB;
 
     pub fn new(ceiling: usize) -> Self {
-        Self { ceiling, resident: Arc::default() }
+        Self { ceiling, resident: Arc::default(), earmarked: Arc::default() }
     }
 
     pub fn ceiling(&self) -> usize {
@@ -103,8 +119,19 @@ impl Headroom {
         self.resident.store(bytes, Relaxed);
     }
 
+    /// Counts this many bytes as used, even above the ceiling.
+    pub fn earmark(&self, bytes: usize) -> Earmark {
+        self.earmarked.fetch_add(bytes, Relaxed);
+        Earmark { bytes, total: self.earmarked.clone() }
+    }
+
+    /// The bytes that are resident or earmarked.
+    pub fn used(&self) -> usize {
+        self.resident().saturating_add(self.earmarked.load(Relaxed))
+    }
+
     pub fn left(&self) -> usize {
-        self.ceiling.saturating_sub(self.resident())
+        self.ceiling.saturating_sub(self.used())
     }
 
     /// Whether work that holds this many bytes may go on growing.

@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use tercet_commands::{CommandError, Flag, Reply};
-use tercet_common::memory::OUT_OF_MEMORY;
+use tercet_common::memory::{Earmark, Headroom, OUT_OF_MEMORY};
 use tercet_runner::Failure;
 use tercet_session::Session;
 use tercet_session::budget::{Reserved, reply_bytes};
@@ -56,6 +56,8 @@ const FLUSH_BYTES: usize = 64 * 1024;
 /// The size, in bytes, above which a reply is encoded in slices. Each step of the connection
 /// encodes one slice of this size.
 const SLICE_BYTES: usize = 128 * 1024;
+/// The size, in bytes, up to which the reply to a read is sent however short of memory the frontend is.
+const SMALL_REPLY_BYTES: usize = 16 * 1024;
 /// The maximum number of steps in one poll of a connection, after which it yields to the thread's
 /// other connections.
 const STEPS_MAX: usize = 8;
@@ -111,6 +113,8 @@ struct LongReply {
     /// full output would only cost memory: for each client that does not read, here and at its standby.
     is_streamed: bool,
     _memory: Reserved,
+    /// The buffers that the reply is going to fill if its client does not read.
+    _buffers: Earmark,
 }
 
 /// One client's RESP connection over the transport `S`. It scans commands from the input, starts
@@ -201,6 +205,7 @@ impl<S: Transport> Connection<S> {
                 let is_broken = self.input_state == Input::Broken;
                 return Poll::Ready(if is_broken { End::Protocol } else { End::SlowReader });
             }
+            self.output.fit_to(&self.dispatcher.gateway.config.memory.headroom);
             let mut progress = self.continue_reply();
             // This loop ends with the buffered input, which is usually one read, or with the turn.
             while self.take_replies(cx) | self.start_commands(turn_ends_at, cx) {
@@ -220,11 +225,8 @@ impl<S: Transport> Connection<S> {
             if !progress {
                 progress = self.poll_read(cx);
             }
-            // A reply that fits the buffer is written whole, so that a crash cannot leave half of it
-            // with a standby.
-            let is_due = self.output.len() >= FLUSH_BYTES
-                && self.long_reply.as_ref().is_none_or(|long| long.is_streamed);
-            if !progress && !self.output_can_wait() || is_due || self.output.len() >= OUTPUT_BYTES_MAX {
+            let is_due = self.output.len() >= FLUSH_BYTES && self.long_reply.is_none();
+            if !progress && !self.output_can_wait() || is_due || self.is_output_full() {
                 match self.poll_write(cx) {
                     Ok(wrote) => progress |= wrote,
                     Err(_) => return Poll::Ready(End::SlowReader),
@@ -318,9 +320,9 @@ impl<S: Transport> Connection<S> {
             relay.ledger.answered();
         }
         // Reads that have started together would each keep a long reply before any client is seen to be slow.
-        if is_overdrawn(&self.dispatcher.gateway.config.memory.headroom)
+        if is_overdrawn(self.headroom())
             && call.entry.is_some_and(|entry| entry.is_data() && entry.has(Flag::ReadOnly))
-            && answer.as_ref().is_ok_and(|reply| reply_bytes(reply) > SLICE_BYTES)
+            && answer.as_ref().is_ok_and(|reply| reply_bytes(reply) > SMALL_REPLY_BYTES)
         {
             answer = Err(CommandError::text(OUT_OF_MEMORY).into());
         }
@@ -339,6 +341,7 @@ impl<S: Transport> Connection<S> {
                 is_streamed: !can_fit(&reply),
                 slices: Slices::new(reply, version),
                 _memory: self.dispatcher.gateway.memory.charge(bytes),
+                _buffers: self.headroom().earmark(bytes.min(OUTPUT_BYTES_MAX)),
             }));
         }
     }
@@ -346,11 +349,20 @@ impl<S: Transport> Connection<S> {
     /// Returns whether more replies may be encoded. A full output buffer normally stops that, but
     /// not during a hand-over or the move of a shard, which must not wait for a slow reader.
     fn may_add_output(&self) -> bool {
-        let has_room = match &self.long_reply {
-            Some(long) => self.output.len() < if long.is_streamed { FLUSH_BYTES } else { OUTPUT_BYTES_MAX },
-            None => !self.output.is_full(),
-        };
-        has_room || self.is_leaving() || self.dispatcher.gateway.has_leaving_shard()
+        !self.is_output_full() || self.is_leaving() || self.dispatcher.gateway.has_leaving_shard()
+    }
+
+    /// Returns whether the output has to be sent before anything is added to it. A reply that fits the buffer is
+    /// written whole, so that a crash cannot leave half of it with a standby.
+    fn is_output_full(&self) -> bool {
+        match &self.long_reply {
+            Some(long) => self.output.len() >= if long.is_streamed { FLUSH_BYTES } else { OUTPUT_BYTES_MAX },
+            None => self.output.is_full(),
+        }
+    }
+
+    fn headroom(&self) -> &Headroom {
+        &self.dispatcher.gateway.config.memory.headroom
     }
 
     /// Encodes the next slice of the pending long reply into the output, if there is such a reply and the
@@ -393,7 +405,7 @@ impl<S: Transport> Connection<S> {
         self.mark_resume_point(has_pushed_all);
         let may_start = has_pushed_all && !self.is_leaving();
         while self.input_state == Input::Open
-            && !self.output.is_full()
+            && !self.is_output_full()
             && !self.has_follower()
             && self.dispatcher.started_at <= turn_ends_at
         {
@@ -442,7 +454,7 @@ impl<S: Transport> Connection<S> {
                 self.close_input(Input::Closed);
             }
         }
-        if self.output.is_full() {
+        if self.is_output_full() {
             // The held command cannot be offered while the output is full, so its timer would fire
             // again and again.
             self.held.as_mut().map(Command::resume);
@@ -487,7 +499,7 @@ impl<S: Transport> Connection<S> {
             ..READ_BYTES => client.is_paused() || client.is_blocked(),
             bytes => bytes < BLOCKED_INPUT_BYTES_MAX && client.is_blocked() && !gateway.is_input_crowded(),
         };
-        let has_room = !self.output.is_full() || self.has_follower();
+        let has_room = !self.is_output_full() || self.has_follower();
         let wanted = self.input_state == Input::Open && self.long_reply.is_none() && has_room;
         let short_since = self.short_since.take();
         if !wanted || self.held.is_some() && !has_time() {
@@ -500,7 +512,7 @@ impl<S: Transport> Connection<S> {
             if gateway.is_input_full(own) {
                 return self.refuse_input(TOO_MUCH);
             }
-            if !gateway.config.memory.headroom.allows(INPUT_COPIES * own) {
+            if !self.headroom().allows(INPUT_COPIES * own) {
                 let since = short_since.unwrap_or_else(tokio::time::Instant::now);
                 if since.elapsed() >= MEMORY_WAIT_MAX {
                     return self.refuse_input(OUT_OF_MEMORY);

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use tercet_commands::Reply;
-use tercet_common::memory::Headroom;
+use tercet_common::memory::{Earmark, Headroom};
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::socket::Transport;
@@ -19,8 +19,8 @@ use crate::socket::Transport;
 /// The size of a connection's unsent output, in bytes, from which no reply is added and no command
 /// is started.
 pub const OUTPUT_BYTES_MAX: usize = 1024 * 1024;
-/// That size for a client that is behind, while over half of the frontend's memory is in use. No budget counts the
-/// buffers, and those of a few hundred such clients would take the rest.
+/// That size while over half of the frontend's memory is in use. A buffer fills before its client is seen to be slow, and
+/// those of a few hundred such clients would take the rest.
 const TIGHT_BYTES_MAX: usize = 64 * 1024;
 /// How long output may wait for its client while the frontend [is near its ceiling](is_near_ceiling) of memory.
 const STALL_AT_CEILING_MAX: Duration = Duration::from_secs(1);
@@ -39,7 +39,7 @@ fn is_near_ceiling(headroom: &Headroom) -> bool {
 
 /// Whether the frontend is so far above its ceiling of memory that it can hardly wait for any client to read.
 pub(crate) fn is_overdrawn(headroom: &Headroom) -> bool {
-    headroom.resident().saturating_sub(headroom.ceiling()) > headroom.ceiling() / OVERDRAFT_DIVISOR
+    headroom.used().saturating_sub(headroom.ceiling()) > headroom.ceiling() / OVERDRAFT_DIVISOR
 }
 
 /// Returns `false` only if `reply` is longer than [`OUTPUT_BYTES_MAX`] in every version of RESP. A string of just that
@@ -71,8 +71,11 @@ pub struct Output {
     pub buf: BytesMut,
     /// Whether a write has had to wait for the client since the output was last empty.
     is_stalled: bool,
-    /// Whether over half of the frontend's memory was in use at the last [check](Self::check_memory) of a stall.
+    /// Whether over half of the frontend's memory was in use at the last call of [`Self::fit_to`].
     is_tight: bool,
+    /// As much memory again as the output had at the last [check](Self::check_memory), if it was stalled then. It stands
+    /// for the replies that are in flight behind the output.
+    earmark: Option<Earmark>,
     /// Whether the stream still buffers bytes that it has accepted, as TLS does.
     is_flushing: bool,
     /// The timer for the next look at the frontend's memory, while the output is stalled.
@@ -88,8 +91,14 @@ impl Output {
         self.buf.len()
     }
 
+    /// Sets the size at which the output is full by the memory that is left. A connection calls this only between its
+    /// steps. If room appeared within one, it could read the end of its input while commands in it have not started.
+    pub fn fit_to(&mut self, headroom: &Headroom) {
+        self.is_tight = headroom.left() < headroom.ceiling() / 2;
+    }
+
     pub fn is_full(&self) -> bool {
-        self.buf.len() >= if self.is_stalled && self.is_tight { TIGHT_BYTES_MAX } else { OUTPUT_BYTES_MAX }
+        self.buf.len() >= if self.is_tight { TIGHT_BYTES_MAX } else { OUTPUT_BYTES_MAX }
     }
 
     /// Whether some of the output has had to wait for the client.
@@ -123,11 +132,11 @@ impl Output {
     /// Fails if the client has to be disconnected, because its output waits and the frontend is out of memory. Only
     /// that frees its buffers and the replies behind them, whose size is unknown. Call it after [`Self::poll_write`].
     pub fn check_memory(&mut self, headroom: &Headroom, cx: &mut Context<'_>) -> io::Result<()> {
+        self.earmark = self.is_stalled.then(|| headroom.earmark(self.buf.len()));
         if !self.is_stalled {
             self.memory_check = None;
             return Ok(());
         }
-        self.is_tight = headroom.left() < headroom.ceiling() / 2;
         let patience = if is_overdrawn(headroom) { STALL_OVERDRAWN_MAX } else { STALL_AT_CEILING_MAX };
         let timer = self.memory_check.get_or_insert_with(|| Box::pin(sleep(patience)));
         if timer.deadline() > Instant::now() + patience {
@@ -161,7 +170,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_frontend_without_memory_keeps_a_client_for_as_long_as_that_reads() {
         for (resident, patience) in [(950, STALL_AT_CEILING_MAX), (2_000, STALL_OVERDRAWN_MAX)] {
-            let (headroom, (server, mut client)) = (Headroom::new(1_000), duplex(PROGRESS_BYTES_MIN));
+            let resident = resident << 20;
+            let (headroom, (server, mut client)) = (Headroom::new(1_000 << 20), duplex(PROGRESS_BYTES_MIN));
             headroom.set_resident(resident);
             let (mut server, mut output) = (Socket::new(server, Budget::new(0)), Output::default());
             output.buf.resize(OUTPUT_BYTES_MAX, 0);
@@ -184,19 +194,28 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn a_client_that_is_behind_gets_a_small_buffer_once_half_of_the_memory_is_used() {
+    #[test]
+    fn buffers_are_small_once_half_of_the_memory_is_used() {
+        let (headroom, mut output) = (Headroom::new(1_000), Output::default());
+        output.buf.resize(TIGHT_BYTES_MAX, 0);
         for (resident, is_full) in [(400, false), (600, true)] {
-            let (headroom, (server, _client)) = (Headroom::new(1_000), duplex(PROGRESS_BYTES_MIN));
             headroom.set_resident(resident);
-            let (mut server, mut output) = (Socket::new(server, Budget::new(0)), Output::default());
-            let cx = &mut Context::from_waker(std::task::Waker::noop());
-            output.buf.resize(2 * TIGHT_BYTES_MAX, 0);
-            output.check_memory(&headroom, cx).unwrap();
-            assert!(!output.is_full(), "the client is not behind yet");
+            output.fit_to(&headroom);
+            assert_eq!(output.is_full(), is_full);
+        }
+    }
+
+    #[tokio::test]
+    async fn output_earmarks_memory_for_as_long_as_it_waits() {
+        let (headroom, (server, mut client)) = (Headroom::default(), duplex(100));
+        let (mut server, mut output) = (Socket::new(server, Budget::new(0)), Output::default());
+        let cx = &mut Context::from_waker(std::task::Waker::noop());
+        output.buf.resize(300, 0);
+        for waiting in [200, 100, 0] {
             while output.poll_write(&mut server, cx).unwrap() > 0 {}
             output.check_memory(&headroom, cx).unwrap();
-            assert_eq!(output.is_full(), is_full);
+            assert_eq!(headroom.used(), waiting);
+            client.read_exact(&mut [0; 100]).await.unwrap();
         }
     }
 

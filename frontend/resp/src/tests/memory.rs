@@ -6,6 +6,7 @@ use tercet_common::memory::{Headroom, OUT_OF_MEMORY};
 
 use super::support::TestServer;
 use crate::connection::End;
+use crate::output::is_overdrawn;
 
 const MIB: usize = 1 << 20;
 
@@ -72,6 +73,24 @@ async fn a_frontend_far_above_its_ceiling_keeps_no_long_reply_and_hardly_waits_f
     let end = tokio::time::timeout(Duration::from_millis(500), &mut client.task).await;
     assert!(matches!(end, Ok(Ok(End::SlowReader))), "{end:?}");
     client.expect("$500000\r\n").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_replies_that_begin_at_once_are_refused_before_the_resident_size_shows_them() {
+    let (server, headroom) = with_headroom(8 * MIB);
+    server.connect().ask("SETRANGE k 1999999 v", ":2000000\r\n").await;
+    let mut unread = Vec::new();
+    while !is_overdrawn(&headroom) {
+        assert!(unread.len() < 9, "each reply counts for a full buffer");
+        let mut client = server.connect();
+        client.ask("GET k", "$2000000\r\n").await;
+        unread.push(client);
+    }
+    server.connect().play("GET k => -OOM the command needs…\nSTRLEN k => 2000000").await;
+
+    // Slow clients are disconnected until there is room for a prompt one.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert_eq!(server.connect().ask_text("GET k").await.len(), 2_000_000);
 }
 
 #[tokio::test]
