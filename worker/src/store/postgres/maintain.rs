@@ -93,6 +93,10 @@ pub(super) async fn run(session: Arc<Session>) {
         shortage::guard_reserve(&session),
         keep_measuring(&session),
         monitor::watch_for_truncation(&session),
+        async {
+            #[cfg(target_os = "linux")]
+            super::writeback::run(&session).await;
+        },
     );
 }
 

@@ -60,6 +60,8 @@ mod socket;
 mod tests;
 mod triggers;
 mod vacuum;
+#[cfg(target_os = "linux")]
+mod writeback;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -1,0 +1,99 @@
+//! Has the kernel write the tables' files to the disk as they change, if the worker may read them.
+//!
+//! PostgreSQL leaves the pages by which a table grows, and those that it evicts, in the kernel's cache. Linux gathers up
+//! to a tenth of its memory of them, and then writes them all at once. Every commit waits behind that, for seconds
+//! during a copy or a bulk load. PostgreSQL's own `backend_flush_after` does not cover a table's growth. No guarantee
+//! depends on this module, since checkpoints sync the files anyway.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use nix::libc;
+use tercet_os::thread::spawn_blocking;
+use tokio::time::sleep;
+
+use super::Session;
+use super::read::query;
+
+/// The pause between two rounds beside interactive clients. A commit waits for the pages of one round at most.
+const ROUND: Duration = Duration::from_millis(100);
+/// The files are listed anew after the time of this many rounds. Without clients they are written only then, so that a
+/// page which changes often is written less often.
+const ROUNDS_PER_LISTING: usize = 30;
+/// Smaller files, such as the hundreds of the catalog, cannot hold up a commit.
+const FILE_BYTES_MIN: u64 = 1 << 20;
+
+/// Runs until the session ends, or until it turns out that the worker cannot read the database's directory.
+pub(super) async fn run(session: &Session) {
+    let Some(directory) = database_directory(session).await else { return };
+    loop {
+        let directory = directory.clone();
+        let files: Arc<[PathBuf]> = match spawn_blocking(move || large_files(&directory)).await {
+            Ok(Ok(files)) => files.into(),
+            Ok(Err(error)) if is_lasting(&error) => return,
+            _ => Arc::default(),
+        };
+        for round in 0..ROUNDS_PER_LISTING {
+            let files = files.clone();
+            // A file may have been deleted since the listing.
+            _ = spawn_blocking(move || files.iter().for_each(|file| _ = begin_writing(file))).await;
+            if session.scheduler.share().is_none() {
+                sleep(ROUND * (ROUNDS_PER_LISTING - round) as u32).await;
+                break;
+            }
+            sleep(ROUND).await;
+        }
+    }
+}
+
+fn is_lasting(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::NotFound)
+}
+
+/// Returns the directory with the tables' files, if the worker knows where the server's data is.
+async fn database_directory(session: &Session) -> Option<PathBuf> {
+    let data = session.data_directory.as_ref()?;
+    let rows = query(session, "SELECT pg_relation_filepath('tercet.entry')", &[]).await.ok()?;
+    Some(data.join(Path::new(rows.first()?.get::<_, Option<&str>>(0)?).parent()?))
+}
+
+fn large_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let is_large = |entry: &std::fs::DirEntry| {
+        entry.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() >= FILE_BYTES_MIN)
+    };
+    Ok(directory.read_dir()?.flatten().filter(is_large).map(|entry| entry.path()).collect())
+}
+
+/// Sends a file's changed pages on their way to the disk.
+///
+/// This must neither wait for them nor sync. The kernel would then report a failed write to this process, and no longer to
+/// the checkpoint that opens the file later.
+#[allow(unsafe_code)] // No library that Tercet uses wraps this call.
+fn begin_writing(path: &Path) -> io::Result<()> {
+    let file = File::open(path)?;
+    // SAFETY: the call takes no pointer, and the descriptor stays open until it has returned.
+    match unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_large_files_are_written_and_a_missing_directory_ends_the_work() {
+        let directory = tempfile::tempdir().unwrap();
+        let [small, large] = ["1259", "16400.1"].map(|name| directory.path().join(name));
+        std::fs::write(small, [1]).unwrap();
+        std::fs::write(&large, vec![1; FILE_BYTES_MIN as usize]).unwrap();
+        begin_writing(&large).unwrap();
+        assert_eq!(large_files(directory.path()).unwrap(), [large]);
+        assert!(is_lasting(&large_files(&directory.path().join("absent")).unwrap_err()));
+    }
+}
