@@ -539,10 +539,16 @@ impl Engine {
         }
     }
 
+    /// Makes promises durable. A ring change raises those of most partitions at once, and one statement for them all
+    /// would hold up every client. So they are written in slices, unless the disk is too slow for so many commits.
     async fn keep_promises_until(&self, stop: &CancellationToken) {
+        const SLICE: usize = 48;
+        const SLICING_TIME_MAX: Duration = Duration::from_millis(200);
         loop {
             let gate = self.gate.read().await;
-            while let Some(promises) = self.with(Replica::next_promises) {
+            let began = Instant::now();
+            let most = || if began.elapsed() < SLICING_TIME_MAX { SLICE } else { usize::MAX };
+            while let Some(promises) = self.with(|replica| replica.next_promises(most())) {
                 let outcome = self.watched(&self.health.writes, self.store.keep_promises(promises)).await;
                 match &outcome {
                     // Promises have a journal row, so refresh the seq that replies carry.

@@ -464,7 +464,7 @@ impl Worker {
             self.planned.push((random.spread(50, 4 * MILLISECOND), WorkerEvent::Look(process.last_read)));
         }
         if process.keeping.is_none()
-            && let Some(promises) = process.replica.next_promises()
+            && let Some(promises) = process.replica.next_promises(usize::MAX)
         {
             process.keeping = Some(Keeping { promises, outcome: None });
             self.planned.push((random.spread(100, pace.commit_time), WorkerEvent::Keep));

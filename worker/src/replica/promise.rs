@@ -176,20 +176,27 @@ impl Replica {
         }
     }
 
-    /// Takes the promises that the driver should make durable, sorted by partition. Returns `None` if there are none,
-    /// or while an earlier batch is being written. Call [`Self::on_promises`] when the write has ended.
-    pub fn next_promises(&mut self) -> Option<Vec<(PartitionId, Promise)>> {
+    /// Takes up to `most` promises that the driver should make durable, sorted by partition. Returns `None` if there are
+    /// none, or while an earlier batch is being written. Call [`Self::on_promises`] when the write has ended.
+    ///
+    /// Those for which a read waits go first, since a client waits for that. The others go in the order of their arrival.
+    pub fn next_promises(&mut self, most: usize) -> Option<Vec<(PartitionId, Promise)>> {
         if !self.work().promises {
             return None;
         }
-        let mut promises = Vec::with_capacity(self.unkept.len());
-        for id in self.unkept.drain(..) {
+        let is_read = |waiter: &PromiseWaiter| matches!(waiter.then, Continuation::Read { .. });
+        self.unkept.sort_by_cached_key(|id| !self.partitions[id.index()].waiting.iter().any(is_read));
+        let (mut promises, mut unkept) = (Vec::new(), std::mem::take(&mut self.unkept).into_iter());
+        while promises.len() < most
+            && let Some(id) = unkept.next()
+        {
             let partition = &mut self.partitions[id.index()];
             partition.unkept = false;
             if partition.promise > partition.durable {
                 promises.push((id, partition.promise));
             }
         }
+        self.unkept = unkept.collect();
         if promises.is_empty() {
             return None;
         }

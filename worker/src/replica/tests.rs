@@ -220,7 +220,7 @@ impl Rig {
     }
 
     fn keep_promises(&mut self) -> Vec<(PartitionId, Promise)> {
-        let promises = self.replica.next_promises().expect("a promise waits to be kept");
+        let promises = self.replica.next_promises(usize::MAX).expect("a promise waits to be kept");
         self.replica.on_promises(Ok(()));
         promises
     }

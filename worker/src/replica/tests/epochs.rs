@@ -106,7 +106,7 @@ fn a_digest_waits_for_an_older_put_even_where_its_epoch_is_durable_already() {
     rig.commit();
     assert_eq!(rig.answers(), [(2, ReplicaReply::Stored)]);
     rig.submit(digest_in(2));
-    assert_eq!((rig.replica.next_promises(), rig.replica.next_scan()), (None, None));
+    assert_eq!((rig.replica.next_promises(usize::MAX), rig.replica.next_scan()), (None, None));
     rig.committed(older);
     assert!(rig.replica.next_scan().is_some());
 }

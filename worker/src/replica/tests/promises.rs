@@ -19,7 +19,25 @@ fn a_prepare_is_answered_once_its_promise_is_durable() {
     assert_eq!(rig.answers(), [(1, prepared(Ballot::ZERO))]);
     // A repeated prepare needs no write, because its promise is durable already.
     assert_eq!(rig.ask(prepare(term(2))), prepared(Ballot::ZERO));
-    assert_eq!(rig.replica.next_promises(), None);
+    assert_eq!(rig.replica.next_promises(usize::MAX), None);
+}
+
+#[test]
+fn promises_are_kept_in_slices_and_first_where_a_read_waits() {
+    let mut rig = Rig::new();
+    let others = Vec::from_iter(PartitionId::all().filter(|id| *id != partition()).take(3));
+    for &partition in &others {
+        rig.submit(ReplicaRequest::Prepare { partition, promise: term(2) });
+    }
+    rig.submit(get_for_write("a", term(2)));
+    for (mut slice, answered) in [([partition(), others[0]], 1), ([others[1], others[2]], 2)] {
+        slice.sort();
+        assert_eq!(rig.replica.next_promises(2).unwrap(), slice.map(|id| (id, term(2))));
+        rig.replica.on_promises(Ok(()));
+        let is_prepared = |answer: &&(u64, ReplicaReply)| answer.1 == prepared(Ballot::ZERO);
+        assert_eq!(rig.answers().iter().filter(is_prepared).count(), answered);
+    }
+    assert!(!rig.replica.work().promises);
 }
 
 #[test]
@@ -107,7 +125,7 @@ fn an_equal_promise_waits_too() {
     let batch = rig.take();
     rig.submit(prepare(term(1)));
     assert_eq!(rig.answers(), []);
-    assert_eq!(rig.replica.next_promises(), None, "durable already");
+    assert_eq!(rig.replica.next_promises(usize::MAX), None, "durable already");
     rig.committed(batch);
     assert_eq!(rig.answers(), [(1, ReplicaReply::Stored), (2, prepared(term(1).ballot(1)))]);
 }
@@ -136,7 +154,7 @@ fn a_write_of_unknown_outcome_never_lets_a_prepare_pass() {
 fn a_promise_that_fails_to_persist_is_refused_and_still_binds() {
     let mut rig = Rig::new();
     rig.submit(prepare(term(2)));
-    rig.replica.next_promises().unwrap();
+    rig.replica.next_promises(usize::MAX).unwrap();
     rig.submit(prepare(term(3)));
     rig.replica.on_promises(Err(unreachable()));
     assert_eq!(rig.answers(), [(1, refused(Refusal::Unavailable))], "the other's turn is still to come");

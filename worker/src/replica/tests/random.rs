@@ -97,7 +97,7 @@ impl World {
                 let (id, rows) = self.reads.swap_remove(i);
                 self.rig.replica.on_read(id, Ok(rows));
             }
-            92..95 if self.promises.is_none() => self.promises = self.rig.replica.next_promises(),
+            92..95 if self.promises.is_none() => self.promises = self.rig.replica.next_promises(1),
             95..98 => {
                 if let Some(promises) = self.promises.take() {
                     let kept = self.rng.random_bool(0.8);

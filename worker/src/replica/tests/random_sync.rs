@@ -328,7 +328,7 @@ impl World {
         let call = match self.rng.random_range(0..5) {
             0 | 1 => replica.next_commit().map(|(id, batch)| Call::Commit(id, batch)),
             2 => replica.next_change().map(|(id, change)| Call::Change(id, change)),
-            3 => replica.next_promises().map(Call::Promises),
+            3 => replica.next_promises(1).map(Call::Promises),
             _ => {
                 replica.next_read().map(|(id, keys)| Call::Read(id, keys.into_iter().map(|k| k.1).collect()))
             }
