@@ -10,6 +10,7 @@ declare(strict_types=1);
 namespace Tercet;
 
 use Exception;
+use Predis\Client;
 
 error_reporting(E_ALL & ~E_DEPRECATED);
 require 'Predis/autoload.php';
@@ -26,7 +27,7 @@ do {
         }
         // Predis subscribes only on a single connection. With shards, every frontend has all messages.
         $client = connect($library, $way === 'cluster' ? 'direct' : $way, $addresses, $password);
-        $client = $way === 'sentinel' ? $client->getClientFor('master') : $client;
+        $client = $way === 'sentinel' ? new Client($client->getConnection()->getMaster()) : $client;
         foreach ($client->pubSubLoop(['subscribe' => 'news']) as $message) {
             echo $message->kind === 'message' ? "$message->payload\n" : '';
         }
