@@ -1,4 +1,5 @@
-# Runs all checks on every change. For a tag such as v0.6.0, it also drafts a release with the files of deploy/release.
+# Runs all checks on every change, and publishes the manual of the branch main on GitHub Pages.
+# For a tag such as v0.6.0, it also drafts a release with the files of deploy/release.
 # This workflow passes actionlint, but has not run on a hosting service.
 name: CI
 
@@ -25,6 +26,35 @@ jobs:
           persist-credentials: false
       - run: rustup toolchain install 1.95 --profile minimal --component clippy,rustfmt && rustup default 1.95
       - run: .ci/run
+
+  # In the repository's settings, the source of Pages must be "GitHub Actions".
+  site:
+    if: github.ref == 'refs/heads/main'
+    needs: check
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: read
+      pages: write
+      id-token: write
+    environment:
+      name: github-pages
+      url: ${{ steps.publish.outputs.page_url }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - id: pages
+        uses: actions/configure-pages@v5
+      - name: Build the site, with mdBook from the runner's conda
+        env:
+          SITE_PATH: ${{ steps.pages.outputs.base_path }}/
+        run: PATH=$PATH:$CONDA/bin deploy/site/build
+      - uses: actions/upload-pages-artifact@v3
+        with:
+          path: target/site/book
+      - id: publish
+        uses: actions/deploy-pages@v4
 
   release:
     if: github.ref_type == 'tag'
