@@ -1,0 +1,131 @@
+"""Runs all of docs/examples at once on one cluster, kills a worker, pauses another, and kills the active frontend.
+
+    TERCET=target/debug/tercet testing/clients/run --examples [PORT]
+
+Each example must make progress after each fault. At the end it checks its own invariant, and must say `ok`.
+"""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from servers import HOST, ask, process, until
+
+RUN = Path(__file__).resolve().parents[2] / "docs/examples/run"
+NAMES = ["queue", "lock", "payments", "outbox", "sessions", "config"]
+# No example has this many steps under way at once, so one of them began after the fault.
+STEPS = 4
+# The frontends take four ports from this one on.
+PORT = int(sys.argv[1]) if len(sys.argv) > 1 else 31100
+
+
+@dataclass
+class Example:
+    name: str
+    child: "subprocess.Popen[bytes]"
+    output: Path
+    errors: Path
+
+    def lines(self) -> list[str]:
+        return self.output.read_text().splitlines()
+
+    def require(self, is_so: bool, problem: str) -> None:
+        if not is_so:
+            sys.exit(f"{self.name} {problem}:\n{self.output.read_text()[-500:]}{self.errors.read_text()[-4000:]}")
+
+    def await_lines(self, count: int) -> None:
+        until(lambda: len(self.lines()) >= count or self.child.poll() is not None)
+        self.require(self.child.poll() is None, "has ended early")
+        self.require(len(self.lines()) >= count, "makes no progress")
+
+    def await_verdict(self) -> None:
+        self.require(until(lambda: self.child.poll() is not None), "does not end")
+        self.require(self.child.returncode == 0 and self.lines()[-1].startswith("ok: "), "has failed")
+        uncertain = self.errors.read_text().count("UNCERTAIN")
+        print(f"{self.name}: {self.lines()[-1]}" + (f" (-UNCERTAIN: {uncertain})" if uncertain else ""))
+
+
+@contextmanager
+def start(name: str, work: Path, addresses: dict[str, str]) -> Iterator[Example]:
+    output, errors = work / f"{name}.out", work / f"{name}.err"
+    with output.open("w") as stdout, errors.open("w") as stderr, subprocess.Popen(
+        [RUN, name], stdin=subprocess.PIPE, stdout=stdout, stderr=stderr, env=os.environ | addresses, start_new_session=True
+    ) as child:
+        try:
+            yield Example(name, child, output, errors)
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(child.pid, signal.SIGKILL)
+
+
+@contextmanager
+def paused(pid: int) -> Iterator[None]:
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
+def await_progress(examples: list[Example], when: str) -> None:
+    for example, count in [(example, len(example.lines()) + STEPS) for example in examples]:
+        example.await_lines(count)
+    print(f"all examples work {when}", flush=True)
+
+
+def check(program: str, work: Path, stack: ExitStack) -> None:
+    def tercet(*words: str) -> Any:
+        return json.loads(subprocess.check_output([program, *words, "--json", f"--data-dir={work}/data"]))
+
+    options = ["--workers=3", "--frontends=2", f"--resp={HOST}:{PORT}", f"--rest={HOST}:{PORT + 2}"]
+    log = work / "log"
+    output = stack.enter_context(log.open("w"))
+    cluster = stack.enter_context(process(program, "up", *options, f"--data-dir={work}/data", stdout=output, stderr=output))
+    if not until(lambda: "ready in=" in log.read_text() or cluster.poll() is not None) or cluster.poll() is not None:
+        sys.exit(f"the cluster has not started:\n{log.read_text()}")
+    assert until(lambda: ask(PORT, "PING") and ask(PORT + 1, "PING")), "a frontend does not answer"
+
+    addresses = {"FRONTENDS": f"{HOST}:{PORT},{HOST}:{PORT + 1}", "REST_FRONTENDS": f"{HOST}:{PORT + 2},{HOST}:{PORT + 3}"}
+    examples = [stack.enter_context(start(name, work, addresses)) for name in NAMES]
+    await_progress(examples, "at the start")
+
+    tercet("node", "kill", "w1")
+    await_progress(examples, "after the kill of a worker")
+
+    # While a second worker hangs, writes reach only one replica. That is what causes -UNCERTAIN.
+    [second_worker] = [node["pid"] for node in tercet("node", "list") if node["id"] == "w2"]
+    complaints = [(example.errors, example.errors.read_text()) for example in examples]
+    with paused(second_worker):
+        assert until(lambda: all(file.read_text() != before for file, before in complaints)), "an example saw no error"
+    await_progress(examples, "after a time without a quorum")
+
+    # The pause holds the replies back. Otherwise the kill would mostly fall between two commands.
+    [active] = [frontend["name"] for frontend in tercet("status")["frontends"] if frontend["active"]]
+    with paused(second_worker):
+        time.sleep(0.5)
+        tercet("node", "kill", active)
+    await_progress(examples, "after the kill of the active frontend")
+
+    for example in examples:
+        assert example.child.stdin
+        example.child.stdin.write(b"\n")
+        example.child.stdin.flush()
+    for example in examples:
+        example.await_verdict()
+
+
+if __name__ == "__main__":
+    subprocess.run([RUN, "--install"], check=True)
+    with ExitStack() as resources:
+        directory = Path(resources.enter_context(tempfile.TemporaryDirectory()))
+        directory.chmod(0o711)  # Under root, PostgreSQL runs as another user.
+        check(os.environ["TERCET"], directory, resources)
