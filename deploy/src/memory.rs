@@ -19,6 +19,9 @@ const INTERVAL_MIN: Duration = Duration::from_millis(5);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// The headroom above which freed memory is always left with the allocator, in bytes.
 const AMPLE_BYTES: usize = 2 << 30;
+/// The headroom below which a process takes no huge pages, in bytes. The allocator gives each thread its own pages for each
+/// size of block, so with huge ones the threads of a pool take hundreds of megabytes that they hardly use.
+const HUGE_PAGES_LEFT_MIN: usize = 1 << 30;
 /// How often freed memory is returned to the kernel while the headroom is small and does not shrink.
 const RELEASE_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -54,6 +57,9 @@ fn watch_with(
     let keep_measuring = move || {
         while let Some(bytes) = measure(headroom.resident()) {
             headroom.set_resident(bytes);
+            if headroom.left() < HUGE_PAGES_LEFT_MIN {
+                forgo_huge_pages();
+            }
             if bytes > tight {
                 // This fails while a release is under way.
                 _ = tell.try_send(bytes);
@@ -64,6 +70,12 @@ fn watch_with(
     };
     std::thread::Builder::new().name("memory-release".to_owned()).spawn(keep_releasing)?;
     std::thread::Builder::new().name("memory-watch".to_owned()).spawn(keep_measuring).map(drop)
+}
+
+/// Has the kernel give this process only ordinary pages, until it ends.
+fn forgo_huge_pages() {
+    #[cfg(target_os = "linux")]
+    let _ = nix::sys::prctl::set_thp_disable(true);
 }
 
 fn resident() -> Option<usize> {
@@ -131,6 +143,8 @@ mod tests {
             assert!(Instant::now() < deadline, "the measurements wait for the release");
             std::thread::yield_now();
         }
+        #[cfg(target_os = "linux")]
+        assert_eq!(nix::sys::prctl::get_thp_disable(), Ok(true), "so little memory gets no huge pages");
         SIZE.store(0, SeqCst);
         drop(end);
     }
