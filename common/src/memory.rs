@@ -71,8 +71,7 @@ impl Default for MemoryLimits {
     }
 }
 
-/// The memory that a process has left: its ceiling, less its resident size and all [`Earmark`]s. Clones share their
-/// state.
+/// The memory that a process has left: its ceiling, less its resident size. Clones share their state.
 ///
 /// Each kind of work has a limit of its own, but all kinds draw on the same memory, and the size of some is not known
 /// in advance. So one rule binds them together: *work may go on growing only while as much memory is left as it holds
@@ -125,13 +124,14 @@ impl Headroom {
         Earmark { bytes, total: self.earmarked.clone() }
     }
 
-    /// The bytes that are resident or earmarked.
+    /// The bytes that are resident or earmarked. Earmarks are generous, so they limit only the kind of work that makes them,
+    /// and [`Self::left`] leaves them out.
     pub fn used(&self) -> usize {
         self.resident().saturating_add(self.earmarked.load(Relaxed))
     }
 
     pub fn left(&self) -> usize {
-        self.ceiling.saturating_sub(self.used())
+        self.ceiling.saturating_sub(self.resident())
     }
 
     /// Whether work that holds this many bytes may go on growing.

@@ -263,7 +263,7 @@ impl<S: Transport> Connection<S> {
         let client = &self.registration.client;
         if client.is_killed() {
             Some(End::Killed)
-        } else if client.inbox.is_closed() {
+        } else if client.inbox.is_closed() || self.is_output_overflowing() {
             Some(End::SlowReader)
         } else {
             self.cross_protocol.then_some(End::CrossProtocol)
@@ -349,7 +349,21 @@ impl<S: Transport> Connection<S> {
     /// Returns whether more replies may be encoded. A full output buffer normally stops that, but
     /// not during a hand-over or the move of a shard, which must not wait for a slow reader.
     fn may_add_output(&self) -> bool {
-        !self.is_output_full() || self.is_leaving() || self.dispatcher.gateway.has_leaving_shard()
+        !self.is_output_full() || self.is_hurried()
+    }
+
+    /// Returns whether a hand-over or the move of a shard waits for the connection's replies.
+    fn is_hurried(&self) -> bool {
+        self.is_leaving() || self.dispatcher.gateway.has_leaving_shard()
+    }
+
+    /// Returns whether replies can neither wait for the client nor be kept for it, because memory has run out.
+    fn is_output_overflowing(&self) -> bool {
+        self.output.is_stalled()
+            && self.is_output_full()
+            && (self.long_reply.is_some() || !self.dispatcher.pipeline.is_empty())
+            && self.is_hurried()
+            && is_overdrawn(self.headroom())
     }
 
     /// Returns whether the output has to be sent before anything is added to it. A reply that fits the buffer is

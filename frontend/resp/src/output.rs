@@ -34,7 +34,7 @@ const OVERDRAFT_DIVISOR: usize = 28;
 /// Whether less than half as much memory is left as the reserve above the ceiling has. Slow clients must not keep a
 /// frontend at its ceiling, because a standby that takes over needs room for the commands of all its clients at once.
 fn is_near_ceiling(headroom: &Headroom) -> bool {
-    headroom.left() < 2 * (headroom.ceiling() / OVERDRAFT_DIVISOR)
+    headroom.ceiling().saturating_sub(headroom.used()) < 2 * (headroom.ceiling() / OVERDRAFT_DIVISOR)
 }
 
 /// Whether the frontend is so far above its ceiling of memory that it can hardly wait for any client to read.
@@ -73,8 +73,8 @@ pub struct Output {
     is_stalled: bool,
     /// Whether over half of the frontend's memory was in use at the last call of [`Self::fit_to`].
     is_tight: bool,
-    /// As much memory again as the output had at the last [check](Self::check_memory), if it was stalled then. It stands
-    /// for the replies that are in flight behind the output.
+    /// As much memory again as the output had at the last [check](Self::check_memory), if it was stalled then and has not
+    /// been empty since. It stands for the replies that are in flight behind the output.
     earmark: Option<Earmark>,
     /// Whether the stream still buffers bytes that it has accepted, as TLS does.
     is_flushing: bool,
@@ -94,7 +94,7 @@ impl Output {
     /// Sets the size at which the output is full by the memory that is left. A connection calls this only between its
     /// steps. If room appeared within one, it could read the end of its input while commands in it have not started.
     pub fn fit_to(&mut self, headroom: &Headroom) {
-        self.is_tight = headroom.left() < headroom.ceiling() / 2;
+        self.is_tight = headroom.used() > headroom.ceiling() / 2;
     }
 
     pub fn is_full(&self) -> bool {
@@ -124,7 +124,7 @@ impl Output {
         }
         self.is_flushing = self.buf.is_empty() && Pin::new(stream).poll_flush(cx)?.is_pending();
         if self.buf.is_empty() {
-            self.is_stalled = self.is_flushing;
+            (self.is_stalled, self.earmark) = (self.is_flushing, None);
         }
         Ok(taken)
     }
@@ -213,7 +213,9 @@ mod tests {
         output.buf.resize(300, 0);
         for waiting in [200, 100, 0] {
             while output.poll_write(&mut server, cx).unwrap() > 0 {}
-            output.check_memory(&headroom, cx).unwrap();
+            if waiting > 0 {
+                output.check_memory(&headroom, cx).unwrap();
+            }
             assert_eq!(headroom.used(), waiting);
             client.read_exact(&mut [0; 100]).await.unwrap();
         }

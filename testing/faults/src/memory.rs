@@ -76,6 +76,8 @@ const fn row(
     Row { name, kind, clients, commands, command }
 }
 
+const UNREAD_LONG: Row = row("unread-long", Kind::ReadsLate, 500, 1, |_, _| line("LRANGE list 0 8191"));
+
 const ROWS: &[Row] = &[
     row("idle", Kind::Reads, 1, 1, |_, _| line("PING")),
     row("index", Kind::Writes, 4, 400, document),
@@ -89,7 +91,7 @@ const ROWS: &[Row] = &[
     row("range", Kind::Reads, 16, 1, |_, _| line("LRANGE list 0 -1")),
     row("set", Kind::Writes, 2, 1, |client, _| padded(&format!("SET large:{client}"), 1, 60 * MIB)),
     row("get", Kind::Reads, 8, 1, |client, _| line(&format!("GET large:{}", client % 4))),
-    row("unread-long", Kind::ReadsLate, 500, 1, |_, _| line("LRANGE list 0 8191")),
+    UNREAD_LONG,
     row("unread-many", Kind::ReadsLate, 500, 64, |_, _| line("LRANGE list 0 99")),
     row("unread-http", Kind::Browses, 500, 1, |_, _| {
         "GET /v1/kv/list HTTP/1.1\r\nHost: localhost\r\n\r\n".into()
@@ -241,9 +243,17 @@ pub(crate) async fn run(args: &Args, binary: &Binary) -> anyhow::Result<ExitCode
         }
         fits &= show_peaks(row.name, &columns, &Vec::from_iter(outcomes).join(", "))?;
     }
-    source.tercet(&["failover"]).await?;
+    // A failover does not wait for slow readers, so their replies are encoded whole.
+    let addresses = [active.address, standby.address];
+    let readers = (0..UNREAD_LONG.clients).map(|nth| UNREAD_LONG.client(addresses[nth % 2], nth));
+    let failover = async {
+        sleep(STALL / 2).await;
+        source.tercet(&["failover"]).await
+    };
+    let (outcomes, _) = tokio::try_join!(try_join_all(readers), failover)?;
+    let outcomes = BTreeSet::from_iter(outcomes.into_iter().flatten());
     ask(standby.address, "FT.SEARCH words * LIMIT 0 0").await?;
-    fits &= show_peaks("failover", &columns, "served")?;
+    fits &= show_peaks("failover", &columns, &Vec::from_iter(outcomes).join(", "))?;
     Ok(if fits { ExitCode::SUCCESS } else { VIOLATED.into() })
 }
 

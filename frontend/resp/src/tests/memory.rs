@@ -93,6 +93,23 @@ async fn long_replies_that_begin_at_once_are_refused_before_the_resident_size_sh
     assert_eq!(server.connect().ask_text("GET k").await.len(), 2_000_000);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_hand_over_keeps_an_unread_reply_only_if_there_is_memory_for_it() {
+    for (ceiling, is_kept) in [(64 * MIB, true), (4 * MIB, false)] {
+        let (server, _) = with_headroom(ceiling);
+        server.connect().ask("SETRANGE k 999999 v", ":1000000\r\n").await;
+        let mut client = server.connect_movable().await;
+        client.ask("MGET k k k k k k k k", "*8\r\n").await;
+        server.gateway.failover.begin_leaving();
+        server.gateway.failover.leave();
+        client.expect("$1000000\r\n").await;
+        match (client.task.await.unwrap(), is_kept) {
+            (End::Moved, true) | (End::SlowReader, false) => {}
+            (end, _) => panic!("{end:?} with a ceiling of {ceiling}"),
+        }
+    }
+}
+
 #[tokio::test]
 async fn a_reply_that_fits_the_output_is_encoded_whole_and_a_longer_one_as_it_is_read() {
     // The last reply takes over 1 MiB of memory, but far less on the wire.

@@ -13,6 +13,7 @@ use tercet_session::command::table::TABLE;
 use tercet_session::gateway::Gateway;
 
 use crate::connection::{Connection, TURN_MAX};
+use crate::handover::Handover;
 use crate::socket::{Socket, read_ahead_budget};
 use crate::testing::TestClient;
 
@@ -98,6 +99,16 @@ impl TestServer {
 
     pub(super) fn connect_as(&self, peer: Peer) -> TestClient {
         self.serve(peer, read_ahead_budget(&self.gateway.config.memory))
+    }
+
+    /// Connects a client that is handed over when the gateway leaves.
+    pub(super) async fn connect_movable(&self) -> TestClient {
+        let (stream, theirs) = tokio::io::duplex(64 * 1024);
+        let socket = Socket::new(theirs, read_ahead_budget(&self.gateway.config.memory));
+        let arrival = Handover::default().arrival();
+        let connection =
+            Connection::arrive(socket, self.gateway.clone(), Peer::default(), arrival).await.unwrap();
+        TestClient { stream, task: tokio::spawn(connection.run()) }
     }
 
     fn serve(&self, peer: Peer, read_ahead: Budget) -> TestClient {

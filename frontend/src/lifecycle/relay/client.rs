@@ -140,7 +140,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         if self.has_overflowed && !self.is_past_resume_point {
             self.output.buf.extend_from_slice(format!("-{PIPELINE_TOO_LONG}\r\n").as_bytes());
         }
-        self.socket.write_all(&self.output.buf).await?;
+        poll_fn(|cx| {
+            self.write(cx)?;
+            if self.output.is_empty() { Poll::Ready(io::Result::Ok(())) } else { Poll::Pending }
+        })
+        .await?;
         self.socket.shutdown().await?;
         let _ = timeout(LINGER, tokio::io::copy(&mut self.socket, &mut tokio::io::sink())).await;
         if self.has_overflowed { Err(io::ErrorKind::QuotaExceeded.into()) } else { Ok(()) }
@@ -173,7 +177,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             if changed.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(Ok(Continue(())));
             }
-            while self.output.poll_write(&mut self.socket, cx)? > 0 {}
+            self.write(cx)?;
             while !self.handover.has_unanswered_input() && self.read(cx) {}
             let Handover { doubtful, queued, .. } = self.handover;
             match self.handover.has_unanswered_input() {
@@ -289,6 +293,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             relaying.has_sent_last |= is_last;
         }
         len == unsent.len()
+    }
+
+    /// Sends as much output as the client takes. Fails if the client is too slow for the memory that is left.
+    fn write(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        while self.output.poll_write(&mut self.socket, cx)? > 0 {}
+        self.output.check_memory(&self.headroom, cx)
     }
 
     /// Reads from the client's socket into the unanswered input. Returns whether the read was ready, with data, the end
