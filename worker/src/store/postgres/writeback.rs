@@ -23,18 +23,24 @@ use super::read::query;
 const ROUND: Duration = Duration::from_millis(100);
 /// The files are listed anew after the time of this many rounds. Without clients they are written only then, so that a
 /// page which changes often is written less often.
-const ROUNDS_PER_LISTING: usize = 30;
+const ROUNDS_PER_LISTING: u32 = 30;
 /// Smaller files, such as the hundreds of the catalog, cannot hold up a commit.
 const FILE_BYTES_MIN: u64 = 1 << 20;
 
 /// Runs until the session ends, or until it turns out that the worker cannot read the database's directory.
 pub(super) async fn run(session: &Session) {
-    let Some(directory) = database_directory(session).await else { return };
+    let Some(data) = &session.data_directory else { return };
+    let directory = data.join(tables_directory(session).await);
     loop {
         let directory = directory.clone();
         let files: Arc<[PathBuf]> = match spawn_blocking(move || large_files(&directory)).await {
             Ok(Ok(files)) => files.into(),
-            Ok(Err(error)) if is_lasting(&error) => return,
+            Ok(Err(error)) if is_lasting(&error) => {
+                return tracing::info!(
+                    "this worker cannot read PostgreSQL's files, so the kernel decides when they are written; \
+                     commits may stall unless vm.dirty_background_bytes is about 16 MiB"
+                );
+            }
             _ => Arc::default(),
         };
         for round in 0..ROUNDS_PER_LISTING {
@@ -42,7 +48,7 @@ pub(super) async fn run(session: &Session) {
             // A file may have been deleted since the listing.
             _ = spawn_blocking(move || files.iter().for_each(|file| _ = begin_writing(file))).await;
             if session.scheduler.share().is_none() {
-                sleep(ROUND * (ROUNDS_PER_LISTING - round) as u32).await;
+                sleep(ROUND * (ROUNDS_PER_LISTING - round)).await;
                 break;
             }
             sleep(ROUND).await;
@@ -54,11 +60,16 @@ fn is_lasting(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::NotFound)
 }
 
-/// Returns the directory with the tables' files, if the worker knows where the server's data is.
-async fn database_directory(session: &Session) -> Option<PathBuf> {
-    let data = session.data_directory.as_ref()?;
-    let rows = query(session, "SELECT pg_relation_filepath('tercet.entry')", &[]).await.ok()?;
-    Some(data.join(Path::new(rows.first()?.get::<_, Option<&str>>(0)?).parent()?))
+/// Asks for the directory of the tables' files, within that of the server, until the server answers.
+async fn tables_directory(session: &Session) -> PathBuf {
+    loop {
+        let rows =
+            query(session, "SELECT pg_relation_filepath('tercet.entry')", &[]).await.unwrap_or_default();
+        match rows.first().and_then(|row| Path::new(row.get::<_, Option<&str>>(0)?).parent()) {
+            Some(directory) => return directory.to_owned(),
+            None => sleep(ROUND * ROUNDS_PER_LISTING).await,
+        }
+    }
 }
 
 fn large_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
