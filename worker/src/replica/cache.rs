@@ -10,7 +10,7 @@ use tercet_common::cache::{Cache, Footprint};
 use tercet_common::{PartitionId, Row};
 
 use super::RowId;
-use crate::store::PackedRow;
+use crate::store::{LOGGED_ROW_BYTES_MAX, PackedRow};
 
 pub(super) struct RowCache {
     entries: Cache<RowId, Cached>,
@@ -78,10 +78,11 @@ impl RowCache {
         });
     }
 
-    /// Prepares a row for [`Self::insert`]. A row that is small enough to be cached is copied into a buffer of its
-    /// own, so that it keeps no more memory alive than the cache counts.
+    /// Prepares a row for [`Self::insert`]. A row that is small enough for the cache or the store's memtable is copied
+    /// into a buffer of its own, so that it keeps no more memory alive than those count.
     pub(super) fn prepare(&self, row: Row) -> Arc<Row> {
-        Arc::new(if self.entries.keeps(row.footprint()) { row.detached() } else { row })
+        let may_stay = row.weight() <= LOGGED_ROW_BYTES_MAX || self.entries.keeps(row.footprint());
+        Arc::new(if may_stay { row.detached() } else { row })
     }
 
     /// Caches committed state. An older version never replaces a newer one that is valid.

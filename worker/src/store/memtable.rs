@@ -29,9 +29,18 @@ use super::Place;
 /// The limit on the total weight of the memtable's rows, in bytes. Applying them to the table starts at half of it, and
 /// at the limit new rows bypass the redo log. Startup must wait until all are applied.
 const MEMTABLE_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The weight up to which a row is cheaper to log and apply in a batch than to write to the table by itself.
+const SMALL_ROW_BYTES: usize = 2 * 1024;
+/// The weight above which no row is logged. The bytes of such a row cost far more than its place in the table.
+pub(crate) const LOGGED_ROW_BYTES_MAX: usize = 96 * 1024;
+/// The weight of the memtable up to which it takes the larger rows of further keys. It is below that at which applying
+/// starts, so those rows stay long enough to be overwritten.
+const SPARE_BYTES: usize = MEMTABLE_BYTES_MAX * 3 / 8;
 /// The log size at which applying starts, to keep restarts short. At twice this, new rows bypass
 /// the log.
 const REDO_BYTES_TARGET: usize = 128 * 1024 * 1024;
+/// The disk space that a full redo log takes, with the rows that wait for a vacuum.
+pub(super) const REDO_DISK_BYTES: u64 = 4 * REDO_BYTES_TARGET as u64;
 /// The target for how long a row may stay out of the table.
 const AGE_MAX: Duration = Duration::from_secs(30);
 /// The age from which a round that applies old rows takes a row along. Younger rows stay, because they may still be
@@ -130,6 +139,25 @@ impl Memtable {
     /// Whether the memtable and the redo log are below their limits, so that another commit may go to the log.
     pub(super) fn has_capacity(&self) -> bool {
         self.bytes < MEMTABLE_BYTES_MAX && self.log_bytes < 2 * REDO_BYTES_TARGET
+    }
+
+    /// Whether a row should go to the redo log, and not straight to the table.
+    ///
+    /// A row that is not small gains only if it is overwritten before it is applied, and is otherwise written twice. So
+    /// such rows get only the room that is spare. Keys that are written often find a place there and keep it, and the
+    /// cost rises evenly with the size of the values. On a nearly full disk they go to the table, whose room can be reused.
+    pub(super) fn admits(&self, place: &Place, row: &Row, is_disk_tight: bool) -> bool {
+        let may_be_overwritten = || match row.key.database() {
+            // The slots of the transaction log are used again within seconds.
+            Database::TRANSACTIONS => true,
+            Database::PAGES => false,
+            _ if is_disk_tight || self.urgency() >= 1.0 => false,
+            _ => self.bytes < SPARE_BYTES || self.held(place).is_some(),
+        };
+        let weight = row.weight();
+        self.has_capacity()
+            && row.content.body().is_none()
+            && (weight <= SMALL_ROW_BYTES || weight <= LOGGED_ROW_BYTES_MAX && may_be_overwritten())
     }
 
     /// Adds the rows of a commit that takes `bytes` in the log. An older version never replaces a
@@ -367,6 +395,23 @@ impl Memtable {
     }
 }
 
+/// Divides rows into consecutive parts of at most `rows_max` rows, each of which ends once it weighs `bytes_max`.
+pub(super) fn parts(
+    mut rest: &[(Place, Arc<Row>)],
+    rows_max: usize,
+    bytes_max: usize,
+) -> Vec<&[(Place, Arc<Row>)]> {
+    let mut parts = Vec::new();
+    while !rest.is_empty() {
+        let (mut len, mut bytes) = (0, 0);
+        while len < rest.len().min(rows_max) && bytes < bytes_max {
+            (len, bytes) = (len + 1, bytes + rest[len].1.weight());
+        }
+        parts.extend(rest.split_off(..len));
+    }
+    parts
+}
+
 fn sorted(mut rows: Batch) -> Batch {
     rows.sort_unstable_by_key(|(place, _)| *place);
     rows.dedup_by_key(|(place, _)| *place);
@@ -432,6 +477,34 @@ mod tests {
 
     fn get(table: &Memtable, key: &str) -> Option<u64> {
         table.get(&row(key, 0).0).map(|row| row.ballot.seq)
+    }
+
+    #[test]
+    fn larger_rows_get_only_spare_room_and_keep_it_while_they_are_overwritten() {
+        let sized = |key: usize, len| suite::row(&key.to_string(), 1, &"v".repeat(len));
+        let admits = |table: &Memtable, row: Row| table.admits(&place_of(&row), &row, false);
+        let (mut table, mut keys, len) = (Memtable::new(), 0, LOGGED_ROW_BYTES_MAX / 2);
+        assert!(!admits(&table, sized(0, LOGGED_ROW_BYTES_MAX)));
+        while admits(&table, sized(keys, len)) {
+            let row = sized(keys, len);
+            table.insert(keys as u64, [(place_of(&row), row.into())], len, Instant::now());
+            keys += 1;
+        }
+        assert!(table.bytes >= SPARE_BYTES && !table.is_pressed());
+        assert!(admits(&table, sized(0, len)) && admits(&table, sized(keys, 100)));
+        let held = sized(0, len);
+        assert!(!table.admits(&place_of(&held), &held, true), "a full disk has no room for the log to grow");
+    }
+
+    #[test]
+    fn a_part_ends_at_either_limit() {
+        let rows = ["a", "b", "c", "d", "e"].map(|key| row(key, 1));
+        let lens = |rows_max, bytes_max| {
+            Vec::from_iter(parts(&rows, rows_max, bytes_max).into_iter().map(<[_]>::len))
+        };
+        assert_eq!(lens(3, usize::MAX), [3, 2]);
+        assert_eq!(lens(3, 2 * rows[0].1.weight()), [2, 2, 1]);
+        assert_eq!(lens(3, 1), [1; 5]);
     }
 
     #[test]

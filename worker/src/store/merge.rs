@@ -38,7 +38,10 @@ pub(super) fn page(
                 let place = (partition, hash);
                 let is_here = next.is_none_or(|next| place < next);
                 if is_here && options.wants(row) && !row.is_flushed_by(flush(partition)) {
-                    merged.push((place, row.weight(), options.shown(row)));
+                    // As in the table, a listing of expired rows is not charged for their values.
+                    let shown = options.shown(row);
+                    let weight = if options.expired_by.is_some() { shown.weight() } else { row.weight() };
+                    merged.push((place, weight, shown));
                 }
             }
         }

@@ -28,6 +28,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 #[cfg(any(test, feature = "testing"))]
 pub use memory::{MemoryDisk, MemoryStore, Snapshot};
+pub(crate) use memtable::LOGGED_ROW_BYTES_MAX;
 pub(crate) use packed::PackedRow;
 pub use postgres::PostgresStore;
 pub use postgres::examine::{Examined, examine, rebuild_records};

@@ -53,12 +53,14 @@ pub struct Reserve {
     size: Option<u64>,
     /// The largest size that the tables are known to have held since the last vacuum. It is never below `size`.
     peak: u64,
+    /// The free space above the reserve at the last measurement, if there was one.
+    margin: Option<u64>,
 }
 
 impl Reserve {
     /// Creates the tracker for a disk that has not been measured yet. `bytes_max` is the setting `disk-reserve-bytes`.
     pub fn new(bytes_max: u64) -> Self {
-        Self { bytes_max, state: State::Unknown, size: None, peak: 0 }
+        Self { bytes_max, state: State::Unknown, size: None, peak: 0, margin: None }
     }
 
     pub(super) fn bytes(&self, disk: Disk) -> u64 {
@@ -101,9 +103,15 @@ impl Reserve {
         !matches!(self.state, State::Unknown | State::Roomy)
     }
 
+    /// Whether this many further bytes would take the free space down to the reserve.
+    pub(super) fn is_within(&self, bytes: u64) -> bool {
+        self.margin.is_some_and(|margin| margin <= bytes)
+    }
+
     /// Takes a new measurement of the free space.
     pub fn see_disk(&mut self, disk: Disk) {
         let (reserve, step, free) = (self.bytes(disk), self.step(disk), disk.free_bytes);
+        self.margin = Some(free.saturating_sub(reserve));
         let size = self.size.unwrap_or(0);
         let trial = |size_max| State::Reusing { size_before: size, size_max, free_min: free - step };
         self.state = match self.state {

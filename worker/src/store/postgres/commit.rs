@@ -1,7 +1,7 @@
 //! One batch, one statement, one round trip, one transaction.
 //!
 //! PostgreSQL runs a lone statement as its own transaction and replies once it is durable. The
-//! statement inserts the journal row and raises any promises and flushes. Small known writes go to
+//! statement inserts the journal row and raises any promises and flushes. Most known writes go to
 //! the redo log as one value (see [`super::redo`]). The rest are upserted, each only over a lower
 //! ballot of the same key. The statement returns NULL if all were written, or else the hashes of
 //! those that were. A second query then finds what blocked the others; only late repairs need it.
@@ -15,12 +15,13 @@ use std::sync::LazyLock;
 use std::time::Instant;
 
 use deadpool_postgres::{Client, Object};
-use tercet_common::{Ballot, Database};
+use tercet_common::Ballot;
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Statement, ToStatement};
 
 use super::super::codec::{encode_places, encode_rows};
 use super::super::ledger::Seen;
+use super::super::memtable::REDO_DISK_BYTES;
 use super::super::{CommitBatch, CommitOutcome, Place, RowOutcome, StoreError, Write};
 use super::Session;
 use super::columns::{
@@ -31,14 +32,6 @@ use super::connect::within;
 use super::error::{is_clean_abort, statement_error};
 use super::flight::InFlight;
 use super::journal::JournalRow;
-
-/// The weight up to which a row may go to the redo log. To write the bytes of large values twice
-/// costs more than it saves.
-const REDO_ROW_BYTES_MAX: usize = 2 * 1024;
-/// The weight, in bytes, up to which a batch of the transaction log may go to the redo log. Such a row is usually
-/// replaced before it would be written a second time. Larger ones come from bulk loads, where they would fill the
-/// memtable first.
-const REDO_BATCH_BYTES_MAX: usize = 96 * 1024;
 
 /// A part of a statement that commits: a statement with parameters of its own, from `$1` on.
 pub(super) struct Part {
@@ -229,15 +222,12 @@ impl<'a> Routes<'a> {
             redo: Vec::with_capacity(batch.rows.len()),
             replaced: Vec::new(),
         };
+        let is_disk_tight = session.monitor.with_reserve(|reserve| reserve.is_within(REDO_DISK_BYTES));
         let memtable = session.memtable.lock();
-        let has_capacity = memtable.has_capacity();
         for write in &batch.rows {
             let Write { place, row, known, replaces_damage } = write;
             ballot_numbers(row.ballot)?;
-            let is_batch = row.key.database() == Database::TRANSACTIONS;
-            let is_worth_it =
-                row.weight() <= if is_batch { REDO_BATCH_BYTES_MAX } else { REDO_ROW_BYTES_MAX };
-            if *known && !replaces_damage && has_capacity && is_worth_it && row.content.body().is_none() {
+            if *known && !replaces_damage && memtable.admits(place, row, is_disk_tight) {
                 routes.redo.push(write);
                 routes.outcomes.push(Some(RowOutcome::Stored));
                 continue;

@@ -26,7 +26,7 @@ use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, Statement};
 
 use super::super::codec::decode_rows;
-use super::super::memtable::{Batch, Memtable};
+use super::super::memtable::{Batch, Memtable, parts};
 use super::super::{Place, RowOutcome, StoreError, place_of};
 use super::columns::{HashColumn, RowColumns, checksum_column, signed, unsigned};
 use super::commit::{UPSERT_ROWS, execute_or_reopen, outcomes, prepared};
@@ -40,6 +40,8 @@ const APPLY_ROWS: usize = 1_000;
 /// The most rows that one statement applies to the table. A statement that ran for seconds would block commits of its
 /// rows, and its timeout would close the store, on all replicas of a partition at once.
 pub(super) const STATEMENT_ROWS_MAX: usize = 2 * APPLY_ROWS;
+/// The weight, in bytes, at which a statement takes no further row, for the same reason.
+const STATEMENT_BYTES: usize = 4 * 1024 * 1024;
 /// The weight, in bytes, that one statement should apply beside interactive clients, whose commits may wait for its rows.
 const SHORT_STATEMENT_BYTES: usize = 128 * 1024;
 /// The most short statements that a batch is divided into. Each needs a commit, and a settle request has a deadline.
@@ -195,7 +197,8 @@ async fn apply(session: &Session, mut batch: Batch) -> Result<(), StoreError> {
         let bytes: usize = batch.iter().map(|(_, row)| row.weight()).sum();
         (bytes / SHORT_STATEMENT_BYTES).clamp(1, SHORT_STATEMENTS_MAX)
     });
-    for part in batch.chunks(batch.len().div_ceil(statements).clamp(1, STATEMENT_ROWS_MAX)) {
+    let rows_max = batch.len().div_ceil(statements).clamp(1, STATEMENT_ROWS_MAX);
+    for part in parts(&batch, rows_max, STATEMENT_BYTES) {
         let mut rows = Vec::from_iter(part.iter().map(|(place, row)| (*place, &**row)));
         {
             let purge = session.purge.lock();
@@ -331,7 +334,7 @@ pub(super) async fn replay(client: &Client, applied: &[u64], timeout: Duration) 
     }
     let statement = within(timeout, client.prepare(&UPSERT_ROWS)).await?;
     let all: Vec<_> = PartitionId::all().collect();
-    for part in memtable.all_of(&all).chunks(APPLY_ROWS) {
+    for part in parts(&memtable.all_of(&all), APPLY_ROWS, STATEMENT_BYTES) {
         let rows = RowColumns::new(part.iter().map(|(place, row)| (*place, &**row)))?;
         if within(timeout, client.execute(&statement, &rows.params())).await? < part.len() as u64 {
             let checked = part.iter().filter(|(_, row)| row.checksum.is_some());

@@ -1049,7 +1049,7 @@ async fn a_row_that_goes_to_the_table_at_once_takes_the_place_of_the_one_in_the_
     let (database, _) = migrated_database().await;
     let store = opened(&database).await;
     log(&store, [row("a", 1, "small")]).await;
-    let large = row("a", 2, &"x".repeat(5_000));
+    let large = row("a", 2, &"x".repeat(100_000));
     log(&store, [large.clone()]).await;
     assert_eq!(read_one(&store, "a").await, Some(large.clone()));
     // A row in the log blocks older writes just like a row in the table.
@@ -1094,6 +1094,7 @@ async fn the_store_with_a_redo_log_answers_like_the_one_in_memory() {
                         0 => new.content = Content::Tombstone,
                         1 => new.content = Content::string("w", Some(UnixMillis(rng.random_range(0..9)))),
                         2 => new.content = Content::string("x".repeat(3_000), None),
+                        3 => new.content = Content::string("x".repeat(100_000), None),
                         _ => {}
                     }
                     let held = model.read(vec![place_of(&new)]).await.unwrap().remove(0);
