@@ -76,7 +76,7 @@ async fn a_frontend_far_above_its_ceiling_keeps_no_long_reply_and_hardly_waits_f
 }
 
 #[tokio::test(start_paused = true)]
-async fn long_replies_that_begin_at_once_are_refused_before_the_resident_size_shows_them() {
+async fn replies_that_begin_at_once_are_refused_before_the_resident_size_shows_them() {
     let (server, headroom) = with_headroom(8 * MIB);
     server.connect().ask("SETRANGE k 1999999 v", ":2000000\r\n").await;
     let mut unread = Vec::new();
