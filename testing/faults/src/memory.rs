@@ -250,8 +250,14 @@ pub(crate) async fn run(args: &Args, binary: &Binary) -> anyhow::Result<ExitCode
         sleep(STALL / 2).await;
         source.tercet(&["failover"]).await
     };
-    let (outcomes, _) = tokio::try_join!(try_join_all(readers), failover)?;
-    let outcomes = BTreeSet::from_iter(outcomes.into_iter().flatten());
+    let (outcomes, handed_over) = tokio::join!(try_join_all(readers), failover);
+    let mut outcomes = BTreeSet::from_iter(outcomes?.into_iter().flatten());
+    // On a busy machine that can take so long that the active frontend stays.
+    if handed_over.is_err() {
+        outcomes.insert("repeated failover".to_owned());
+        source.active_and_standby().await?;
+        source.tercet(&["failover"]).await?;
+    }
     ask(standby.address, "FT.SEARCH words * LIMIT 0 0").await?;
     fits &= show_peaks("failover", &columns, &Vec::from_iter(outcomes).join(", "))?;
     Ok(if fits { ExitCode::SUCCESS } else { VIOLATED.into() })
