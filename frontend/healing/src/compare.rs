@@ -1,7 +1,7 @@
 //! Compares and repairs the replicas of a partition in a stable epoch, for all keys or for some.
 //!
 //! ```text
-//! summaries, side by side      equal: on to the next stretch
+//! summaries, side by side      equal: on to the next stretch. They are left out while requests must be short
 //! digests of the stretch       the hashes at which the replicas differ
 //! look at these once more      what was only being written is equal by now
 //! for each that still differs
@@ -48,8 +48,7 @@ pub struct Compared {
     /// replica that has most.
     pub rows: u64,
     pub tombstones: u64,
-    /// The number of ranges of key hashes whose digests were read because the replicas' summaries
-    /// differed.
+    /// The number of ranges of key hashes that were compared key by key because the replicas differed.
     pub stretches_read: u64,
     /// The number of rows sent to replicas that lacked them. `bytes` is their total size.
     pub replicated: u64,
@@ -97,34 +96,74 @@ impl Compared {
     }
 }
 
+/// A first look at one range of key hashes, with an item for each of the group's replicas in their order.
+enum Survey {
+    /// Summaries take the fewest messages and bytes. But each has a worker read up to
+    /// [`SUMMARY_ROWS_MAX`](tercet_common::sync::SUMMARY_ROWS_MAX) rows without a pause.
+    Summaries(Vec<Summary>),
+    /// Digests can be as short as the clients need.
+    Digests(Stretch),
+}
+
+impl Survey {
+    fn states(&self) -> Vec<&PartitionState> {
+        match self {
+            Self::Summaries(summaries) => summaries.iter().map(|summary| &summary.state).collect(),
+            Self::Digests(stretch) => stretch.parts.iter().map(|part| &part.state).collect(),
+        }
+    }
+
+    /// Where the next range begins, or `None` at the end of the partition.
+    fn end(&self) -> Option<KeyHash> {
+        match self {
+            Self::Summaries(summaries) => summaries.iter().filter_map(|summary| summary.next).min(),
+            Self::Digests(stretch) => stretch.next,
+        }
+    }
+
+    /// Adds the range's rows and tombstones to `done`.
+    fn count(&self, done: &mut Compared) {
+        let of_digest = |Part { entries, .. }: &Part| {
+            (entries.len() as u64, entries.iter().filter(|entry| entry.tombstone).count() as u64)
+        };
+        let (rows, tombstones): (Vec<_>, Vec<_>) = match self {
+            Self::Summaries(summaries) => summaries.iter().map(|it| (it.rows, it.tombstones)).unzip(),
+            Self::Digests(stretch) => stretch.parts.iter().map(of_digest).unzip(),
+        };
+        done.rows += rows.into_iter().max().unwrap_or(0);
+        done.tombstones += tombstones.into_iter().max().unwrap_or(0);
+    }
+}
+
 /// Compares the replicas of a whole partition, and repairs their differences. All replicas must
 /// answer. `done` records progress even after an error. A replica without disk space fails the
 /// comparison only at its end, so that all other repairs are made.
 pub async fn compare<P: Peers>(peers: &P, group: &Stable, done: &mut Compared) -> Result<(), HealError> {
     let promise = || Some(peers.owner_view(group.partition)?.promise);
     let began = promise();
-    let mut from = START;
-    let mut flushed = false;
-    loop {
-        let summaries = summaries(peers, group, from).await?;
-        if !flushed {
-            flushed = true;
-            let states = group.replicas.iter().copied().zip(summaries.iter().map(|summary| &summary.state));
-            if settle_flush(peers, group, states, done).await? {
-                // The flush changed which rows are visible, so read the summaries again.
-                continue;
+    let (mut next, mut is_flush_settled) = (Some(START), false);
+    while let Some(from) = next {
+        let survey = match peers.needs_short_requests() {
+            true => Survey::Digests(Stretch::read(peers, group.scope(), &group.replicas, from).await?),
+            false => Survey::Summaries(summaries(peers, group, from).await?),
+        };
+        if !std::mem::replace(&mut is_flush_settled, true)
+            && settle_flush(peers, group, group.replicas.iter().copied().zip(survey.states()), done).await?
+        {
+            // The flush changed which rows are visible, so read them again.
+            continue;
+        }
+        next = survey.end();
+        match &survey {
+            Survey::Summaries(summaries) if same(summaries) => {}
+            Survey::Summaries(_) => compare_stretch(peers, group, from, next, done).await?,
+            Survey::Digests(stretch) => {
+                let differing = differing(stretch);
+                done.stretches_read += u64::from(!differing.is_empty());
+                settle_what_fits(peers, group, differing, false, done).await?;
             }
         }
-        let end = summaries.iter().filter_map(|summary| summary.next).min();
-        if !same(&summaries) {
-            compare_stretch(peers, group, from, end, done).await?;
-        }
-        done.rows += summaries.iter().map(|summary| summary.rows).max().unwrap_or(0);
-        done.tombstones += summaries.iter().map(|summary| summary.tombstones).max().unwrap_or(0);
-        match end {
-            Some(next) => from = next,
-            None => break,
-        }
+        survey.count(done);
     }
     done.check_room()?;
     if let Some(promise) = began.filter(|began| done.was_equal() && promise() == Some(*began)) {
@@ -167,15 +206,11 @@ fn chosen_flush(flushes: impl Iterator<Item = Ballot>) -> Option<Ballot> {
     flushes.iter().filter(|flush| holders(flush) >= majority(flushes.len())).max().copied()
 }
 
-async fn summaries<P: Peers>(
-    peers: &P,
-    group: &Stable,
-    from: KeyHash,
-) -> Result<SmallVec<[Summary; 3]>, HealError> {
+async fn summaries<P: Peers>(peers: &P, group: &Stable, from: KeyHash) -> Result<Vec<Summary>, HealError> {
     let Scope { partition, epoch } = group.scope();
     let ask = |worker: &WorkerIx| peers.ask(*worker, SyncRequest::Summary { partition, epoch, from });
     let answers = join_all(group.replicas.iter().map(ask)).await;
-    let mut summaries = SmallVec::new();
+    let mut summaries = Vec::new();
     for (worker, answer) in group.replicas.iter().copied().zip(answers) {
         match answer {
             Ok(SyncReply::Summed(summary)) if summary.next.is_none_or(|next| next > from) => {
@@ -226,14 +261,18 @@ async fn compare_stretch<P: Peers>(
         let mut stretch = Stretch::read(peers, group.scope(), &group.replicas, from).await?;
         stretch.cut(end);
         done.stretches_read += 1;
-        let differ = stretch.hashes().filter(|(hash, across)| differs(&stretch.parts, *hash, across));
-        let differ = differ.map(|(hash, _)| hash).collect();
-        settle_what_fits(peers, group, differ, false, done).await?;
+        settle_what_fits(peers, group, differing(&stretch), false, done).await?;
         match stretch.next {
             Some(next) if end.is_none_or(|end| next < end) => from = next,
             _ => return Ok(()),
         }
     }
+}
+
+/// Returns the key hashes at which the digests of a stretch differ, in order.
+fn differing(stretch: &Stretch) -> Vec<KeyHash> {
+    let differ = stretch.hashes().filter(|(hash, across)| differs(&stretch.parts, *hash, across));
+    differ.map(|(hash, _)| hash).collect()
 }
 
 /// The repair that one key needs, judging by the replicas' digest entries for it.

@@ -87,6 +87,11 @@ pub trait Peers: Sync {
     fn passed(&self, partition: PartitionId, promise: Promise);
     /// The partition's replicas; `None` during a ring change.
     fn stable(&self, partition: PartitionId) -> Option<Stable>;
+    /// Whether each request must be short, because clients would wait behind a long one. [`Self::ask`] may then lower
+    /// the limit of a digest.
+    fn needs_short_requests(&self) -> bool {
+        false
+    }
 }
 
 /// A failed call. `Refused` had no effect; the effect of `Lost` is unknown.

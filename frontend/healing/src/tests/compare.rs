@@ -44,6 +44,26 @@ fn equal_replicas_cost_summaries_only() {
 }
 
 #[test]
+fn beside_clients_a_comparison_asks_for_no_summary_and_finds_the_same() {
+    let outcomes = [false, true].map(|needs_short_requests| {
+        let (world, group) = world();
+        world.0.lock().needs_short_requests = needs_short_requests;
+        for n in 0..200 {
+            put(&world, n, if n % 4 == 0 { Content::Tombstone } else { value("v") }, &[0, 1, 2]);
+        }
+        let equal = compared(&world, &group).unwrap();
+        assert_eq!((equal.rows, equal.tombstones, world.0.lock().passed.len()), (200, 50, 1));
+        put(&world, 1, value("missed"), &[0, 1]);
+        put(&world, 2, value("on a minority"), &[2]);
+        let repaired = compared(&world, &group).unwrap();
+        assert_equal(&world);
+        assert_eq!(world.0.lock().asked.contains_key("summary"), !needs_short_requests);
+        (repaired.replicated, repaired.rewritten)
+    });
+    assert_eq!(outcomes, [(1, 1); 2]);
+}
+
+#[test]
 fn a_replica_without_room_gets_its_tombstones_and_holds_up_no_other() {
     let (world, group) = world();
     world.0.lock().workers[2].is_full = true;
@@ -216,10 +236,11 @@ proptest! {
         flush in prop::option::of((0_usize..40, 1_u8..8)),
         gc_thresholds in prop::array::uniform3(0_u64..20),
         page in 1_usize..5,
+        needs_short_requests in any::<bool>(),
     ) {
         let (world, group) = world();
         let mut state = world.0.lock();
-        state.page = page;
+        (state.page, state.needs_short_requests) = (page, needs_short_requests);
         let members = |bits: u8| (0..3_u16).filter(|w| bits & (1 << w) != 0).collect::<Vec<_>>();
         for (step, (n, to, dead)) in puts.iter().enumerate() {
             if let Some((_, to)) = flush.filter(|(at, _)| *at == step) {

@@ -40,6 +40,7 @@ pub(super) struct State {
     /// fetch.
     pub(super) page: usize,
     pub(super) fetch_rows: usize,
+    pub(super) needs_short_requests: bool,
     hook: Option<Hook>,
     /// The number of rows that the procedures have fetched. `given` counts those that they have installed or
     /// replicated.
@@ -333,6 +334,7 @@ impl World {
             reading: Vec::new(),
             owned: true,
             is_behind: false,
+            needs_short_requests: false,
             page: 3,
             fetch_rows: 2,
             hook: None,
@@ -514,6 +516,10 @@ impl Peers for World {
 
     fn passed(&self, partition: PartitionId, promise: Promise) {
         self.0.lock().passed.push((partition, promise));
+    }
+
+    fn needs_short_requests(&self) -> bool {
+        self.0.lock().needs_short_requests
     }
 
     fn stable(&self, partition: PartitionId) -> Option<Stable> {

@@ -17,8 +17,12 @@ use tokio::sync::Mutex;
 
 use crate::Cluster;
 
-/// The most entries of a digest beside clients. That also bounds the rows that a task then fetches and installs.
-const DIGEST_ENTRIES_MAX: u32 = 1_024;
+/// The most entries of a digest beside clients. A digest's size also bounds the rows that a task then verifies, fetches
+/// and installs, so it sizes all of the task's steps.
+const DIGEST_ENTRIES_MAX: usize = 1_024;
+/// The fewest entries that a digest is cut down to. A step that is still too long then waits for a distant replica or a
+/// slow commit, and a smaller one would take no less time.
+const DIGEST_ENTRIES_MIN: usize = 256;
 
 /// One task's view of the cluster.
 pub(super) struct Scheduled {
@@ -61,11 +65,11 @@ fn needs_step(request: &SyncRequest) -> bool {
 
 impl Peers for Scheduled {
     async fn ask(&self, worker: WorkerIx, mut request: SyncRequest) -> Result<SyncReply, Unanswered> {
-        let _step = if needs_step(&request) { Some(self.step(self.job).await) } else { None };
-        if let SyncRequest::Digest { limit, .. } = &mut request
-            && self.cluster.hub.scheduler().share().is_some()
+        let step = if needs_step(&request) { Some(self.step(self.job).await) } else { None };
+        if let (SyncRequest::Digest { limit, .. }, Some(step)) = (&mut request, &step)
+            && self.needs_short_requests()
         {
-            *limit = DIGEST_ENTRIES_MAX.min(*limit);
+            *limit = (step.size(DIGEST_ENTRIES_MAX).max(DIGEST_ENTRIES_MIN) as u32).min(*limit);
         }
         Peers::ask(&*self.cluster, worker, request).await
     }
@@ -102,6 +106,10 @@ impl Peers for Scheduled {
 
     fn stable(&self, partition: PartitionId) -> Option<Stable> {
         self.cluster.stable(partition)
+    }
+
+    fn needs_short_requests(&self) -> bool {
+        self.cluster.hub.scheduler().share().is_some()
     }
 }
 
