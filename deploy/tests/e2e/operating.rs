@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use tercet_common::{Database, Key};
 
 use crate::support::cluster::directory;
 use crate::support::resp::Reply;
@@ -14,6 +15,12 @@ pub(crate) async fn json(cluster: &Cluster, args: &[&str]) -> Value {
     let output = tercet(&[args, &["--json", &dir]].concat()).await;
     assert!(output.status.success(), "{args:?}: {output:?}");
     serde_json::from_slice(&output.stdout).expect("it prints JSON")
+}
+
+/// The key and the value in one line of an export.
+fn entry(line: &str) -> (String, String) {
+    let line: Value = serde_json::from_str(line).unwrap();
+    ["key", "value"].map(|field| line[field].as_str().unwrap().to_owned()).into()
 }
 
 #[tokio::test]
@@ -62,10 +69,6 @@ async fn a_backup_under_load_stands_for_one_moment() {
     assert_eq!(json(&cluster, &["import", &lines, "--verify"]).await["equal"], KEYS + TWINS + 1);
     assert_eq!(client.command("FLUSHALL").await, Reply::ok());
 
-    let entry = |line| {
-        let line: Value = serde_json::from_str(line).unwrap();
-        ["key", "value"].map(|field| line[field].as_str().unwrap().to_owned()).into()
-    };
     let lines = std::fs::read_to_string(lines).unwrap();
     let mut values: BTreeMap<String, String> = lines.lines().map(entry).collect();
     assert!(values.remove("large") == Some(large));
@@ -75,6 +78,45 @@ async fn a_backup_under_load_stands_for_one_moment() {
     let mut numbers: Vec<u64> = values.values().map(|value| value.parse().unwrap()).collect();
     numbers.sort_unstable();
     assert_eq!(numbers, Vec::from_iter(numbers[0]..numbers[0] + KEYS));
+}
+
+#[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
+async fn an_export_of_full_partitions_is_right_beside_a_stale_replica_and_the_log() {
+    let (cluster, dir) = (Cluster::start(&["--workers=3"]).await, directory());
+    let (mut redis, mut model) = (cluster.redis().await, BTreeMap::new());
+    // The tags lie in neighbouring partitions, of which each fills more than two pages.
+    let partition = |tag: &u32| Key::new(Database::ZERO, tag.to_string()).unwrap().partition().get();
+    let tags = [7, 8].map(|id| (0..).find(|tag| partition(tag) == id).unwrap());
+    let mut write = async |numbers: Vec<usize>, value: Option<&'static str>| {
+        for numbers in numbers.chunks(1_000) {
+            let mut command = redis::cmd(if value.is_some() { "MSET" } else { "DEL" });
+            for key in numbers.iter().map(|n| format!("{{{}}}{n}", tags[n % 2])) {
+                command.arg(&key).arg(value);
+                model.insert(key, value);
+            }
+            command.exec_async(&mut redis).await.unwrap();
+        }
+    };
+    let some = |first| Vec::from_iter((first..26_000).step_by(101));
+    write(Vec::from_iter(0..24_000), Some("first")).await;
+    for (worker, first) in [("w1", 0), ("w2", 2)] {
+        cluster.wait_until_whole().await;
+        cluster.node("kill", worker).await;
+        write(some(first), Some("missed")).await;
+        write(some(first + 1), None).await;
+        cluster.node("start", worker).await;
+    }
+    write(some(4), Some("logged")).await;
+    write(some(5), None).await;
+
+    let file = format!("{}/a.jsonl", dir.path().display());
+    json(&cluster, &["export", &file]).await;
+    let mut exported = Vec::from_iter(std::fs::read_to_string(file).unwrap().lines().map(entry));
+    exported.sort();
+    let expected =
+        Vec::from_iter(model.into_iter().filter_map(|(key, value)| Some((key, value?.to_owned()))));
+    assert!(exported == expected, "{} keys were exported, of {}", exported.len(), expected.len());
 }
 
 #[tokio::test]

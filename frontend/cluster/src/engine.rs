@@ -13,7 +13,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tercet_common::{Database, Databases, Key, KeyFilter, PARTITIONS, PartitionId, Row, UnixMillis};
 use tercet_coordinator::api::{
-    Accuracy, Busy, DrainError, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage, WorkerReadError,
+    Accuracy, Busy, CurrentPage, DrainError, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage,
+    WorkerReadError,
 };
 use tercet_coordinator::databases::numbering::CurrentNumbering;
 use tercet_coordinator::engine::{
@@ -124,7 +125,7 @@ impl Listings for ClusterEngine {
         last: PartitionId,
         limit: usize,
         database: Database,
-    ) -> BoxFuture<'static, Result<ScanPage, OpError>> {
+    ) -> BoxFuture<'static, Result<CurrentPage, OpError>> {
         let cluster = self.0.clone();
         Box::pin(async move { scan::values::current_rows(&cluster, from, last, limit, database).await })
     }

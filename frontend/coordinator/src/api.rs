@@ -58,6 +58,15 @@ pub struct ScanPage {
     pub next: Option<RowId>,
 }
 
+/// One page of [`Listings::current_rows`](super::engine::Listings::current_rows).
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct CurrentPage {
+    /// The keys in scan order. A key without a row has to be read, and may turn out to have no value.
+    pub keys: Vec<(Key, Option<Row>)>,
+    /// Where the next page starts; `None` at the end.
+    pub next: Option<RowId>,
+}
+
 /// One page of a listing: live keys without their values, in scan order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct KeyPage {
@@ -428,7 +437,7 @@ impl Coordinator {
         last: PartitionId,
         limit: usize,
         database: Database,
-    ) -> Result<ScanPage, OpError> {
+    ) -> Result<CurrentPage, OpError> {
         self.engine.current_rows(from, last, limit, database).await
     }
 

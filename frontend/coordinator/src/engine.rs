@@ -16,7 +16,8 @@ use tercet_core::transactions::Unapplied;
 use tercet_hub::Hub;
 
 use super::api::{
-    Accuracy, DrainError, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage, WorkerReadError,
+    Accuracy, CurrentPage, DrainError, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage,
+    WorkerReadError,
 };
 use super::databases::numbering::CurrentNumbering;
 use super::inspect::Inspect;
@@ -107,16 +108,16 @@ pub trait Listings: Send + Sync {
         limit: usize,
         filter: KeyFilter,
     ) -> BoxFuture<'static, Result<KeyPage, OpError>>;
-    /// Returns a page of about `limit` rows from `from` to the end of the partition `last`, each as a linearizable read
-    /// would return it. That is much cheaper than those reads, but may leave out any key, so the caller has to read the
-    /// others.
+    /// Returns a page of about `limit` keys from `from` to the end of the partition `last`, among which is every key that
+    /// [`Self::keys`] has to list. Most come with the row that a linearizable read would return, which is much cheaper
+    /// than those reads.
     fn current_rows(
         &self,
         from: RowId,
         last: PartitionId,
         limit: usize,
         database: Database,
-    ) -> BoxFuture<'static, Result<ScanPage, OpError>>;
+    ) -> BoxFuture<'static, Result<CurrentPage, OpError>>;
     /// Makes sure that no put which has ended, of any frontend, can still land on a replica that is in reach.
     fn fence(&self) -> BoxFuture<'static, Result<Fence, OpError>>;
     fn count(&self, accuracy: Accuracy) -> BoxFuture<'static, Result<KeyCounts, OpError>>;

@@ -39,9 +39,9 @@ pub mod transaction;
 pub mod waiters;
 
 pub use api::{
-    Accuracy, Busy, Change, Coordinator, DrainError, Found, KeyCount, KeyCounts, KeyPage, Loading, Op,
-    OpError, ReadLevel, ReadOp, RowId, ScanFilter, ScanPage, Update, WorkerReadError, WriteOp, Written,
-    check_loadable, loaded,
+    Accuracy, Busy, Change, Coordinator, CurrentPage, DrainError, Found, KeyCount, KeyCounts, KeyPage,
+    Loading, Op, OpError, ReadLevel, ReadOp, RowId, ScanFilter, ScanPage, Update, WorkerReadError, WriteOp,
+    Written, check_loadable, loaded,
 };
 pub use pages::{with_pages, with_pages_within};
 pub use responder::Answer;

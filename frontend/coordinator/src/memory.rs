@@ -24,8 +24,8 @@ use tercet_hub::Hub;
 
 use self::locks::Waiting;
 use super::api::{
-    Accuracy, Change, DrainError, Found, KeyCounts, KeyPage, Op, OpError, ReadOp, RowId, ScanFilter,
-    ScanPage, Update, WorkerReadError, WriteOp, Written, data_within,
+    Accuracy, Change, CurrentPage, DrainError, Found, KeyCounts, KeyPage, Op, OpError, ReadOp, RowId,
+    ScanFilter, ScanPage, Update, WorkerReadError, WriteOp, Written, data_within,
 };
 use super::databases::numbering::CurrentNumbering;
 use super::engine::{Admin, ExpiryTimes, Fence, Flushes, Listings, Operations, Properties, Settling, Values};
@@ -328,12 +328,14 @@ impl Listings for MemoryEngine {
         last: PartitionId,
         limit: usize,
         database: Database,
-    ) -> BoxFuture<'static, Result<ScanPage, OpError>> {
+    ) -> BoxFuture<'static, Result<CurrentPage, OpError>> {
         let filter = ScanFilter { limit, with_data: true, expired_by: None, databases: database.into() };
-        let mut page = self.page(from, filter);
-        page.rows.retain(|row| row.key.slot().is_multiple_of(2) && row.content.is_plain());
-        page.rows.retain(|row| row.key.partition() <= last);
-        Box::pin(async move { Ok(page) })
+        let ScanPage { mut rows, next } = self.page(from, filter);
+        rows.retain(|row| row.key.partition() <= last);
+        let is_given = |row: &Row| row.key.hash().0[15].is_multiple_of(2) && row.content.is_plain();
+        let keys = rows.into_iter().map(|row| (row.key.clone(), Some(row).filter(is_given))).collect();
+        let end = PartitionId::new(last.get() + 1).map(RowId::start_of);
+        Box::pin(async move { Ok(CurrentPage { keys, next: next.into_iter().chain(end).min() }) })
     }
 
     fn fence(&self) -> BoxFuture<'static, Result<Fence, OpError>> {

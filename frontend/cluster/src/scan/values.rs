@@ -1,21 +1,21 @@
 //! Reads the values of a whole range of keys at once, for snapshots. The rules: `docs/protocol/reads.md#listings`.
 
-use std::collections::HashSet;
 use std::time::Duration;
 
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::quorum::majority;
 use tercet_common::{Assignment, Database, PartitionId, Partitions, UnixMillis};
-use tercet_coordinator::api::{OpError, RowId, ScanPage};
+use tercet_coordinator::api::{CurrentPage, OpError, RowId, ScanPage};
 use tercet_core::transactions::{Changes, Selection, Unapplied};
 use tercet_proto::v1;
 
 use super::PAGE_ROWS_MAX;
+use super::moment::Moment;
 use super::pages::{self, Plan, View};
 use crate::Cluster;
 
-/// Returns a page of about `limit` rows from `from` to the end of the partition `last`, each as a linearizable read would
-/// return it. Any key may be left out, so the caller has to read the others. Implements
+/// Returns a page of about `limit` keys from `from` to the end of the partition `last`, with the rows that a linearizable
+/// read would return, as far as the workers' pages show those. Implements
 /// [`tercet_coordinator::engine::Listings::current_rows`].
 pub(crate) async fn current_rows(
     cluster: &Cluster,
@@ -23,11 +23,14 @@ pub(crate) async fn current_rows(
     last: PartitionId,
     limit: usize,
     database: Database,
-) -> Result<ScanPage, OpError> {
+) -> Result<CurrentPage, OpError> {
     let limit = limit.clamp(1, PAGE_ROWS_MAX);
     let (from, partitions) = pages::rest_of(cluster.partitions, from);
     // Without this bound, a worker that lacks the partitions in question would fill its page from later ones.
     let partitions = Partitions { last: last.clamp(partitions.first, partitions.last), ..partitions };
+    let end = PartitionId::new(partitions.last.get() + 1).filter(|id| cluster.partitions.has(*id));
+    // As in a listing, the moment comes first, then the log, and then the workers.
+    let moment = Moment::take(cluster, database.into());
     let selection = Selection { from, limit, ..Selection::all(Changes::Unapplied, database.into()) };
     let logged = cluster.transactor.unapplied(selection).await?;
     let view = View::of(cluster.formed().ok_or(OpError::STARTING)?);
@@ -39,54 +42,69 @@ pub(crate) async fn current_rows(
     };
     let asked = pages::few(&view.ring, partitions, view.available(partitions)?, from.partition.index());
     let plan = Plan { partitions, asked, hedge_after: cluster.config.replica_timeout, grace: Duration::ZERO };
-    let pages = view.gather(plan, &request, vouched_page).await?;
+    let mut pages = view.gather(plan, &request, worker_page).await?;
     // The proof comes last, because until then the workers may have shown a successor's writes.
     cluster.transactor.prove_active().await?;
-    let (mut page, now) = (agreed(pages, &logged, |id| view.ring.config.assignment(id)), UnixMillis::now());
-    // A read has more to do for other rows: it opens a value in pages, reports damage, or deletes an expired key.
-    page.rows
-        .retain(|row| row.key.database() == database && row.content.is_plain() && row.content.is_live(now));
-    Ok(page)
-}
-
-/// A worker's page without the partitions in which it may have lost writes.
-fn vouched_page(reply: v1::ScanReply) -> Result<ScanPage, String> {
-    let holed: HashSet<u32> = reply.holes.iter().map(|holes| holes.partition).collect();
-    let mut page = super::page(reply)?;
-    page.rows.retain(|row| !holed.contains(&u32::from(row.key.partition().get())));
-    Ok(page)
-}
-
-/// The rows that a quorum shows, of which no worker shows another version, and which the log has not changed.
-fn agreed<'a>(
-    pages: Vec<(usize, ScanPage)>,
-    logged: &Unapplied,
-    assignment: impl Fn(PartitionId) -> &'a Assignment,
-) -> ScanPage {
-    let next = pages.iter().filter_map(|(_, page)| page.next).chain(logged.next).min();
-    let changed: HashSet<RowId> = logged.keys.iter().map(|logged| logged.id).collect();
-    let mut copies = Vec::new();
-    for (worker, page) in pages {
-        copies.extend(page.rows.into_iter().map(|row| (RowId::of(&row.key), worker, row)));
+    for (_, WorkerPage { page, .. }) in &mut pages {
+        // Damaged rows may be of any database. An expired row then counts as missing, like a tombstone.
+        page.rows.retain(|row| row.key.database() == database && moment.shows(row));
     }
-    copies.retain(|(id, ..)| next.is_none_or(|next| *id < next) && !changed.contains(id));
+    let mut page = merge(pages, logged, end.map(RowId::start_of), |id| view.ring.config.assignment(id));
+    // A read has more to do for other rows: it opens a value in pages, reports damage, or deletes an expired key.
+    let now = UnixMillis::now();
+    for (_, row) in &mut page.keys {
+        row.take_if(|row| !(row.content.is_plain() && row.content.is_live(now)));
+    }
+    Ok(page)
+}
+
+struct WorkerPage {
+    page: ScanPage,
+    /// The partitions in which the worker may have lost writes. Its rows of those count for no quorum.
+    holed: Vec<u32>,
+}
+
+fn worker_page(reply: v1::ScanReply) -> Result<WorkerPage, String> {
+    let holed = reply.holes.iter().map(|holes| holes.partition).collect();
+    Ok(WorkerPage { page: super::page(reply)?, holed })
+}
+
+/// Returns every key before `end` that a worker shows or the log has changed, as far as all pages reach. A key has its
+/// row if a quorum shows that, no worker shows another version, and the log has not changed it.
+fn merge<'a>(
+    pages: Vec<(usize, WorkerPage)>,
+    logged: Unapplied,
+    end: Option<RowId>,
+    assignment: impl Fn(PartitionId) -> &'a Assignment,
+) -> CurrentPage {
+    let next = pages.iter().filter_map(|(_, it)| it.page.next).chain(logged.next).chain(end).min();
+    // Each copy has the worker that vouches for it, if any. The log's keys have no row.
+    let mut copies =
+        Vec::from_iter(logged.keys.into_iter().map(|logged| (logged.id, None, logged.key, None)));
+    for (worker, WorkerPage { page, holed }) in pages {
+        copies.extend(page.rows.into_iter().map(|row| {
+            let voter = (!holed.contains(&row.key.partition().get().into())).then_some(worker);
+            (RowId::of(&row.key), voter, row.key.clone(), Some(row))
+        }));
+    }
+    copies.retain(|(id, ..)| next.is_none_or(|next| *id < next));
     copies.sort_by_key(|(id, ..)| *id);
-    let mut rows = Vec::new();
+    let mut keys = Vec::new();
     for copies in copies.chunk_by(|one, other| one.0 == other.0) {
-        let (id, _, row) = &copies[0];
+        let (id, _, key, row) = &copies[0];
         let has_majority = |set: &[u16]| {
-            let holds = |member: &&u16| copies.iter().any(|(_, worker, _)| *worker == usize::from(**member));
+            let holds =
+                |member: &&u16| copies.iter().any(|(_, voter, ..)| *voter == Some(usize::from(**member)));
             set.iter().filter(holds).count() >= majority(set.len())
         };
         let Assignment { replicas, next: joining, .. } = assignment(id.partition);
         let is_chosen = has_majority(replicas)
             && joining.as_deref().is_none_or(has_majority)
             && copies.iter().all(|(.., other)| other == row);
-        if is_chosen || mutants::on(Mutant::SnapshotTrustsOne) {
-            rows.push(row.clone());
-        }
+        let is_taken = is_chosen || mutants::on(Mutant::SnapshotTrustsOne);
+        keys.push((key.clone(), row.as_ref().filter(|_| is_taken).cloned()));
     }
-    ScanPage { rows, next }
+    CurrentPage { keys, next }
 }
 
 #[cfg(test)]
@@ -106,12 +124,53 @@ mod tests {
         }
     }
 
-    /// Workers 0, 1 and 2 are the replicas. Each copy is a worker and the version that it shows.
-    fn is_taken(copies: &[(usize, u64)], joining: Option<[u16; 3]>, logged: Unapplied) -> bool {
+    fn page(&(worker, seq): &(usize, u64)) -> (usize, WorkerPage) {
+        (worker, WorkerPage { page: ScanPage { rows: vec![row(seq)], next: None }, holed: Vec::new() })
+    }
+
+    /// Workers 0, 1 and 2 are the replicas.
+    fn assignment(joining: Option<[u16; 3]>) -> Assignment {
         let next = joining.map(|set| set.into_iter().collect());
-        let assignment = Assignment { epoch: Epoch(1), replicas: (0..3).collect(), next };
-        let page = |&(worker, seq): &(usize, u64)| (worker, ScanPage { rows: vec![row(seq)], next: None });
-        !agreed(copies.iter().map(page).collect(), &logged, |_| &assignment).rows.is_empty()
+        Assignment { epoch: Epoch(1), replicas: (0..3).collect(), next }
+    }
+
+    /// Each copy is a worker and the version that it shows.
+    fn is_taken(copies: &[(usize, u64)], joining: Option<[u16; 3]>, logged: Unapplied) -> bool {
+        let assignment = assignment(joining);
+        let merged = merge(copies.iter().map(page).collect(), logged, None, |_| &assignment);
+        merged.keys.iter().any(|(_, row)| row.is_some())
+    }
+
+    #[test]
+    fn a_key_without_a_trusted_row_is_still_listed_once() {
+        let (key, assignment) = (row(1).key, assignment(None));
+        let logged = || Unapplied { keys: vec![LoggedKey::new(key.clone(), &row(2).content)], next: None };
+        let holed = |copy| {
+            let (worker, page) = page(copy);
+            (worker, WorkerPage { holed: vec![key.partition().get().into()], ..page })
+        };
+        for (pages, logged) in [
+            (vec![page(&(0, 1))], Unapplied::default()),
+            (vec![page(&(0, 1)), page(&(1, 2))], Unapplied::default()),
+            (vec![page(&(0, 1)), holed(&(1, 1))], Unapplied::default()),
+            (vec![holed(&(1, 1))], Unapplied::default()),
+            (vec![page(&(0, 1)), page(&(1, 1))], logged()),
+            (Vec::new(), logged()),
+        ] {
+            assert_eq!(merge(pages, logged, None, |_| &assignment).keys, [(key.clone(), None)]);
+        }
+    }
+
+    #[test]
+    fn a_page_ends_with_the_partitions_that_the_workers_were_asked_for() {
+        let (logged, assignment) = (LoggedKey::new(row(1).key, &row(1).content), assignment(None));
+        let end = Some(RowId::start_of(logged.id.partition));
+        let logged =
+            Unapplied { next: RowId::after(logged.id.partition, logged.id.hash), keys: vec![logged] };
+        assert_eq!(
+            merge(Vec::new(), logged, end, |_| &assignment),
+            CurrentPage { keys: Vec::new(), next: end }
+        );
     }
 
     #[test]

@@ -9,8 +9,8 @@ use futures_util::future::BoxFuture;
 use tercet_common::{Database, Key, KeyFilter, PartitionId, Row, UnixMillis};
 
 use crate::api::{
-    Accuracy, Found, KeyCounts, KeyPage, Loading, Op, OpError, ReadOp, RowId, ScanFilter, ScanPage,
-    WorkerReadError, WriteOp,
+    Accuracy, CurrentPage, Found, KeyCounts, KeyPage, Loading, Op, OpError, ReadOp, RowId, ScanFilter,
+    ScanPage, WorkerReadError, WriteOp,
 };
 use crate::databases::locks::{DatabaseLocks, Exclusive, Shares};
 use crate::databases::numbering::{CurrentNumbering, Layout, Numbering};
@@ -184,10 +184,19 @@ impl Renumbered {
         last: PartitionId,
         limit: usize,
         database: Database,
-    ) -> BoxFuture<'static, Result<ScanPage, OpError>> {
-        let numbering = self.numbering.get();
-        let page = self.stored.listings.current_rows(from, last, limit, numbering.stored(database));
-        Box::pin(page.map_ok(move |page| shown_page(&numbering, page)))
+    ) -> BoxFuture<'static, Result<CurrentPage, OpError>> {
+        let Layout { numbering, retired, .. } = self.numbering.layout();
+        let (shown, database) = (database, numbering.stored(database));
+        if retired.contains(&database) {
+            return Box::pin(std::future::ready(Ok(CurrentPage::default())));
+        }
+        Box::pin(self.stored.listings.current_rows(from, last, limit, database).map_ok(move |mut page| {
+            for (key, row) in page.keys.iter_mut().filter(|_| shown != database) {
+                *key = key.clone().within(shown);
+                row.iter_mut().for_each(|row| row.key = key.clone());
+            }
+            page
+        }))
     }
 
     pub fn count(&self, accuracy: Accuracy) -> BoxFuture<'static, Result<KeyCounts, OpError>> {

@@ -27,8 +27,8 @@ use crate::scrub::ScrubState;
 use crate::status::ClusterStatus;
 use crate::transaction::{Intent, Locked, Locks};
 use crate::{
-    Accuracy, CommitError, DrainError, KeyCounts, KeyPage, Need, Op, OpError, ReadLevel, RowId, ScanFilter,
-    ScanPage, WorkerReadError,
+    Accuracy, CommitError, CurrentPage, DrainError, KeyCounts, KeyPage, Need, Op, OpError, ReadLevel, RowId,
+    ScanFilter, ScanPage, WorkerReadError,
 };
 
 type Answer<T> = BoxFuture<'static, Result<T, OpError>>;
@@ -156,7 +156,7 @@ impl Listings for Router {
         last: PartitionId,
         limit: usize,
         database: Database,
-    ) -> Answer<ScanPage> {
+    ) -> Answer<CurrentPage> {
         self.page(from, move |engine| engine.current_rows(from, last, limit, database), |page| &mut page.next)
     }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tercet_common::memory::MemoryLimits;
-use tercet_common::{Database, Key, ListedKey, PartitionId, Partitions, Row};
+use tercet_common::{Database, Key, PartitionId, Partitions, Row};
 
 use super::{SnapshotError, media_types};
 use crate::RowId;
@@ -133,14 +133,9 @@ impl Ledger {
         (2.0 * self.bytes() as f64 / self.memory.kept_writes_bytes as f64).min(1.0)
     }
 
-    /// Returns those of the listed keys that have not been written since the snapshot's moment. [`Self::page`] drops
-    /// the live rows of all others, because a key stays marked as overwritten until its page is made.
-    pub(super) fn not_overwritten(&self, listed: &[ListedKey]) -> Vec<Key> {
-        let keys = listed.iter().map(|listed| &listed.key);
-        keys.filter(|key| !self.is_overwritten(key)).cloned().collect()
-    }
-
-    fn is_overwritten(&self, key: &Key) -> bool {
+    /// Whether this unread key has been written since the snapshot's moment. [`Self::page`] then drops its live row,
+    /// because the key stays marked until its page is made.
+    pub(super) fn is_overwritten(&self, key: &Key) -> bool {
         !self.overwritten.is_empty() && self.overwritten.contains(&place_of(&self.numbering, key))
     }
 

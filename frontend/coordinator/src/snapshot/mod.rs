@@ -22,6 +22,7 @@ mod tests;
 mod ticket;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
@@ -90,6 +91,8 @@ struct Snapshot {
     /// The fence of a snapshot that a reader of the change queue continues. If it is set, a page counts only if the
     /// fence has held while it was read.
     fence: Mutex<Option<Fence>>,
+    /// Whether the keys of the last page lay so close together that the next one is scanned without a listing.
+    is_dense: AtomicBool,
     /// The page that was read last, kept in case its reply is lost.
     last: tokio::sync::Mutex<Option<(u64, Arc<Page>)>>,
     activity: Notify,
@@ -126,6 +129,7 @@ impl Snapshots {
             scope,
             cutting: RwLock::default(),
             fence: fence.into(),
+            is_dense: AtomicBool::new(false),
             last: tokio::sync::Mutex::default(),
             activity: Notify::new(),
         });

@@ -1,8 +1,9 @@
-//! Opens snapshots and reads their pages. A page is made by listing the live keys and reading each from a quorum.
+//! Opens snapshots and reads their pages. A page is made by listing or scanning the live keys, each as a quorum has it.
 //! The snapshot's ledger then replaces the values that were overwritten after the cut.
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -13,7 +14,7 @@ use tercet_scheduler::{Backlog, Job};
 use super::ledger::{Place, place_of, start_of};
 use super::{Page, Scope, Snapshot, SnapshotError};
 use crate::databases::numbering::Numbering;
-use crate::{Coordinator, OpError};
+use crate::{Coordinator, CurrentPage, OpError};
 
 const PAGE_KEYS: usize = 5_000;
 /// The size of values, in bytes, at which a page of a snapshot takes no further live value.
@@ -145,27 +146,36 @@ async fn live_rows(
     let urgency = coordinator.snapshots().urgency();
     let backlog = Backlog { urgency, ..Backlog::of(Partitions::ALL.left_from(from.partition)) };
     let step = coordinator.hub().scheduler().next_step(Job::Backup, 0, || backlog).await;
-    let listed =
-        coordinator.keys(from, step.size(PAGE_KEYS), KeyFilter { database, ..KeyFilter::default() }).await?;
-    let unchanged = snapshot.ledger.lock().not_overwritten(&listed.keys);
-    let mut scanned = match unchanged.len() * ROWS_SCANNED_PER_READ >= listed.keys.len() {
-        true => scan_values(coordinator, database, &listed.keys, step.size(PAGE_BYTES)).await,
-        false => HashMap::new(),
+    let (limit, bytes_max) = (step.size(PAGE_KEYS), step.size(PAGE_BYTES));
+    let scanned = match snapshot.is_dense.load(Ordering::Relaxed) {
+        true => coordinator.current_rows(from, from.partition, limit, database).await.ok(),
+        false => None,
     };
-    let reads = stream::iter(unchanged).map(|key| {
-        let scanned = scanned.remove(&key);
-        async move {
-            match scanned {
-                Some(row) => Ok::<_, OpError>(Some(Arc::new(row))),
-                None => Ok(coordinator.outline(key).await?.map(|found| found.row)),
-            }
+    let CurrentPage { mut keys, next } = match scanned {
+        Some(page) => page,
+        None => list(coordinator, snapshot, (database, from), limit, bytes_max).await?,
+    };
+    let found = keys.len();
+    {
+        let ledger = snapshot.ledger.lock();
+        keys.retain(|(key, _)| !ledger.is_overwritten(key));
+    }
+    let scanned = keys.iter().filter(|(_, row)| row.is_some()).count();
+    let is_narrow = next.is_some_and(|next| next.partition.get() <= from.partition.get() + 1);
+    snapshot
+        .is_dense
+        .store(is_narrow && scanned >= SCANNED_ROWS_MIN && pays(scanned, found), Ordering::Relaxed);
+    let reads = stream::iter(keys).map(|(key, scanned)| async move {
+        match scanned {
+            Some(row) => Ok::<_, OpError>(Some(Arc::new(row))),
+            None => Ok(coordinator.outline(key).await?.map(|found| found.row)),
         }
     });
     let mut reads = reads.buffered(READS_AT_ONCE);
     let (mut rows, mut bytes) = (Vec::new(), 0);
     while let Some(row) = reads.try_next().await? {
         let Some(row) = row else { continue };
-        if bytes >= step.size(PAGE_BYTES) {
+        if bytes >= bytes_max {
             return Ok((rows, Some(place_of(&coordinator.listing_numbering(), &row.key))));
         }
         bytes += row.content.data_len();
@@ -178,7 +188,37 @@ async fn live_rows(
         next if next < coordinator.databases() && coordinator.shards().is_none() => Database::new(next),
         _ => (database != Database::MEDIA_TYPES).then_some(Database::MEDIA_TYPES),
     };
-    Ok((rows, listed.next.map(|next| (database, next)).or(next_database.map(start_of))))
+    Ok((rows, next.map(|next| (database, next)).or(next_database.map(start_of))))
+}
+
+/// Whether scanning a range with this many keys is cheaper than reading the `wanted` ones among them.
+fn pays(wanted: usize, keys: usize) -> bool {
+    wanted * ROWS_SCANNED_PER_READ >= keys
+}
+
+/// Lists a page of live keys, and adds the rows that are cheap to scan. Unlike a scan, a listing passes quickly over
+/// tombstones, other databases and sparse partitions, and moves no value that the snapshot would drop.
+async fn list(
+    coordinator: &Coordinator,
+    snapshot: &Snapshot,
+    (database, from): Place,
+    limit: usize,
+    bytes_max: usize,
+) -> Result<CurrentPage, OpError> {
+    let listed = coordinator.keys(from, limit, KeyFilter { database, ..KeyFilter::default() }).await?;
+    let unchanged = {
+        let ledger = snapshot.ledger.lock();
+        listed.keys.iter().filter(|listed| !ledger.is_overwritten(&listed.key)).count()
+    };
+    let mut scanned = match pays(unchanged, listed.keys.len()) {
+        true => scan_values(coordinator, database, &listed.keys, bytes_max).await,
+        false => HashMap::new(),
+    };
+    let with_row = |ListedKey { key, .. }| {
+        let row = scanned.remove(&key);
+        (key, row)
+    };
+    Ok(CurrentPage { keys: listed.keys.into_iter().map(with_row).collect(), next: listed.next })
 }
 
 /// Fetches as many values of the `listed` keys as scans of their range bring cheaply. After an error it returns
@@ -196,9 +236,10 @@ async fn scan_values(
         && let Ok(page) =
             coordinator.current_rows(RowId { partition, hash }, last, listed.len(), database).await
     {
-        let next = page.next.filter(|_| page.rows.len() >= SCANNED_ROWS_MIN);
-        bytes += page.rows.iter().map(Row::weight).sum::<usize>();
-        rows.extend(page.rows.into_iter().map(|row| (row.key.clone(), row)));
+        let scanned = Vec::from_iter(page.keys.into_iter().filter_map(|(key, row)| Some((key, row?))));
+        let next = page.next.filter(|_| scanned.len() >= SCANNED_ROWS_MIN);
+        bytes += scanned.iter().map(|(_, row)| row.weight()).sum::<usize>();
+        rows.extend(scanned);
         let Some(next) = next else { break };
         listed = &listed[listed.partition_point(|key| key.place < (next.partition, next.hash))..];
     }

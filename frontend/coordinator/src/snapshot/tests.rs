@@ -153,3 +153,36 @@ async fn a_failed_write_of_a_key_outside_the_snapshot_does_not_abort_it() {
     drop(older_write);
     coordinator.snapshot_page(&begin.await.unwrap().0, 0).await.unwrap();
 }
+
+#[tokio::test]
+async fn full_partitions_are_scanned_without_losing_or_repeating_a_key() {
+    let coordinator = Coordinator::new(MemoryEngine::new());
+    let key = |number: usize| {
+        let tag = if number.is_multiple_of(100) { number } else { 0 };
+        Key::new(Database::new(u16::from(number % 7 == 1)).unwrap(), format!("{{{tag}}}{number}")).unwrap()
+    };
+    // One partition has several pages of keys, and many others have a few.
+    let mut expected = Vec::from_iter((0..24_000).map(key));
+    for key in &expected {
+        coordinator.set(key.clone(), Content::string("old", None)).await.unwrap();
+    }
+    let (id, ..) = coordinator.begin_snapshot().await.unwrap();
+    let snapshot = coordinator.snapshots().find(&id).unwrap();
+    let (mut seen, mut scans, mut random) = (Vec::new(), 0, StdRng::seed_from_u64(1));
+    for number in 0.. {
+        for content in [Content::Tombstone, Content::string("new", None)] {
+            coordinator.set(key(random.random_range(0..32_000)), content).await.unwrap();
+        }
+        scans += usize::from(snapshot.is_dense.load(std::sync::atomic::Ordering::Relaxed));
+        let page = coordinator.snapshot_page(&id, number).await.unwrap();
+        assert!(page.rows.iter().all(|row| data_of(row) == "old"));
+        seen.extend(page.rows.iter().map(|row| row.key.clone()));
+        if page.is_last {
+            break;
+        }
+    }
+    assert!(scans >= 3, "{scans} pages were scanned");
+    seen.sort();
+    expected.sort();
+    assert!(seen == expected, "{} keys instead of {}", seen.len(), expected.len());
+}

@@ -22,7 +22,8 @@ use tercet_coordinator::scrub::ScrubState;
 use tercet_coordinator::status::{ClusterStatus, PartitionStatus};
 use tercet_coordinator::transaction::{Intent, Locked};
 use tercet_coordinator::{
-    Accuracy, Busy, DrainError, KeyCounts, KeyPage, Need, Op, OpError, ScanFilter, ScanPage, WorkerReadError,
+    Accuracy, Busy, CurrentPage, DrainError, KeyCounts, KeyPage, Need, Op, OpError, ScanFilter, ScanPage,
+    WorkerReadError,
 };
 use tercet_core::op::ReadLevel;
 use tercet_core::transactions::{Changes, Event, Selection, Unapplied};
@@ -92,7 +93,7 @@ impl Listings for SimEngine {
         unreachable!("simulated clients do not list keys")
     }
 
-    fn current_rows(&self, _: RowId, _: PartitionId, _: usize, _: Database) -> Asked<ScanPage> {
+    fn current_rows(&self, _: RowId, _: PartitionId, _: usize, _: Database) -> Asked<CurrentPage> {
         unreachable!("simulated clients do not list keys")
     }
 
