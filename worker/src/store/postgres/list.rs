@@ -25,6 +25,8 @@ const STEP_ROWS_MAX: usize = 10_000;
 /// The most rows per statement of a listing while the size of its keys is unknown, or if they are long.
 const STEP_ROWS_UNWEIGHED: usize = 1_000;
 const SHORT_KEY_BYTES: usize = 512;
+/// The most milestones per 256 unwanted rows. With more, the database would filter too little.
+const MILESTONES_MAX: i32 = 64;
 /// The time after which a listing returns the keys that it has found so far, and the place at which to continue.
 const PAGE_TIMEOUT: Duration = Duration::from_millis(100);
 /// That time for the pages of large values while there are interactive clients. Only background work lists those, and
@@ -80,8 +82,8 @@ pub(super) async fn list(
     }
     let mut access = prefixes::access(session, &options.filter).await?;
     let walk = if options.filter.database == Database::ZERO { &LIST } else { &LIST_NUMBERED };
-    let timeout =
-        if yields(session, options.filter.database) { BACKGROUND_PAGE_TIMEOUT } else { PAGE_TIMEOUT };
+    let is_background = options.filter.database == Database::PAGES && session.scheduler.share().is_some();
+    let timeout = if is_background { BACKGROUND_PAGE_TIMEOUT } else { PAGE_TIMEOUT };
     let began = Instant::now();
     let mut lister = Lister::new(options);
     let (mut at, mut seen) = ((from.partition, from.hash), Seen::default());
@@ -139,21 +141,16 @@ async fn query_step(
     let kind = data_type.map(|data_type| i16::from(data_type.code()));
     let prefix = Some(&prefix[..]).filter(|prefix| !prefix.is_empty());
     let (database, limit, milestones) =
-        (database_column(*database), limit as i64, milestones(limit, yields(session, *database)));
+        (database_column(*database), limit as i64, milestones(limit, session.scheduler.share().is_some()));
     let params: [&(dyn ToSql + Sync); 8] =
         [&partition, &hash, &last, &limit, &database, &kind, &prefix, &milestones];
     query(session, sql, &params).await
 }
 
-/// Whether a listing of this database has to keep its statements short, for the sake of interactive clients.
-fn yields(session: &Session, database: Database) -> bool {
-    database == Database::PAGES && session.scheduler.share().is_some()
-}
-
 /// Milestones per 256 unwanted rows: few enough to cost little, and enough to stop a statement
-/// after a few hundred thousand rows. A listing that [`yields`] stops after several thousand.
-fn milestones(limit: usize, is_yielding: bool) -> i32 {
-    1 + limit as i32 / if is_yielding { 32 } else { 1_000 }
+/// after a few hundred thousand rows. Beside interactive clients it stops after several thousand, or four times its limit.
+fn milestones(limit: usize, has_clients: bool) -> i32 {
+    (1 + limit as i32 / if has_clients { 32 } else { 1_000 }).min(MILESTONES_MAX)
 }
 
 /// A listing's progress.

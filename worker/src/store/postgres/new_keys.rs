@@ -4,6 +4,8 @@
 //! asked for those. Nothing depends on either answer: if one is wrong, the primary key aborts the statement, and its
 //! rows are upserted.
 
+use std::sync::atomic::Ordering;
+
 use tercet_common::{PartitionId, Row};
 
 use super::super::memo::{FILTER_KEYS_MAX, Filter};
@@ -17,6 +19,9 @@ use super::read::query;
 const RUN_ROWS_MIN: usize = 16;
 /// The fewest new keys for which a separate insert statement pays off.
 const NEW_ROWS_MIN: usize = 128;
+/// The size of the table from which no filter is read beside interactive clients. That statement reads a whole
+/// partition, and so cannot be kept short.
+const LARGE_TABLE_ROWS: u64 = 2_000_000;
 
 /// The query for the key hashes of the partitions `$1`, at most `$2` hashes in all. An empty partition counts as one
 /// hash.
@@ -74,6 +79,9 @@ pub(super) async fn insert<'a>(
 
 /// Reads as many of the missing filters as fit one short statement.
 async fn read_filters(session: &Session, rows: &[(Place, &Row)]) -> Result<(), StoreError> {
+    if session.rows.load(Ordering::Relaxed) > LARGE_TABLE_ROWS && session.scheduler.share().is_some() {
+        return Ok(());
+    }
     let ids: Vec<i16> = {
         let mut memo = session.memo.lock();
         let runs = rows.chunk_by(|a, b| a.0.0 == b.0.0).filter(|run| run.len() >= RUN_ROWS_MIN);
