@@ -58,9 +58,9 @@ macro_rules! jobs {
 
 jobs! {
     // The columns are the name, the class, the weight, the floor and the purpose.
-    BulkCommands = "bulk-commands", Bulk, 2.0, 1.0, "Runs long pipelines and large commands.";
+    BulkCommands = "bulk-commands", Bulk, 2.0, 1.5, "Runs long pipelines and large commands.";
     LargeValues = "large-values", Bulk, 1.0, 1.0, "Moves the pieces of large strings.";
-    Backup = "backup", Bulk, 1.0, 0.5, "Reads all keys for a backup, an export or a new follower.";
+    Backup = "backup", Bulk, 1.0, 1.0, "Reads all keys for a backup, an export or a new follower.";
     SiteCopy = "site-copy", Bulk, 1.0, 0.5, "Copies all keys to a second site.";
     IndexBuild = "index-build", Bulk, 2.0, 1.0, "Reads the documents of a search index.";
     Checkpoint = "checkpoint", Upkeep, 1.0, 0.5, "Moves changes from the transaction log to their keys.";
@@ -75,7 +75,7 @@ jobs! {
     BaseBackup = "base-backup", Upkeep, 0.25, 0.1, "Writes all keys to the archive.";
     FieldSearch = "field-search", Upkeep, 0.25, 0.1, "Looks for hashes whose fields expire.";
     Scrub = "scrub", Upkeep, 0.125, 0.05, "Checks every stored byte against its checksum.";
-    Comparison = "comparison", Upkeep, 0.05, 0.02, "Compares the copies of each partition, as a routine.";
+    Comparison = "comparison", Upkeep, 0.125, 0.05, "Compares the copies of each partition, as a routine.";
     RedoLog = "redo-log", Upkeep, 0.2, 0.1, "Moves rows from a worker's redo log to its table.";
     Journal = "journal", Upkeep, 0.2, 0.1, "Deletes the oldest rows of a worker's journal.";
     Purge = "purge", Upkeep, 0.2, 0.05, "Deletes the rows that a worker no longer needs.";
@@ -103,11 +103,13 @@ impl Job {
     }
 
     /// The time that a step should take in a window of one. A worker's step is one statement, while a frontend's has
-    /// several round trips, between which other work gets its turn. A page of keys with their values has the most.
+    /// several round trips, between which other work gets its turn. A page that is listed and then read has the most.
+    /// Comparisons go on for ever, so their steps set the delay of a quiet cluster.
     pub(crate) const fn step_time(self) -> Duration {
         Duration::from_millis(match self {
             _ if self.runs_in_workers() => 5,
-            Self::Backup | Self::BaseBackup | Self::SiteCopy => 40,
+            Self::Comparison => 15,
+            Self::BaseBackup | Self::SiteCopy => 40,
             _ => 30,
         })
     }
