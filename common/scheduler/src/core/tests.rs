@@ -146,11 +146,11 @@ fn steps_are_sized_by_their_measured_cost() {
         let (mut core, mut now, mut took) = (Core::default(), Duration::ZERO, Duration::ZERO);
         for _ in 0..30 {
             core.share.follow(1.0, now);
-            took = largest.mul_f64(core.begin(Job::BaseBackup, now).unwrap());
-            core.end(Job::BaseBackup, now, now + took);
+            took = largest.mul_f64(core.begin(Job::SiteCopy, now).unwrap());
+            core.end(Job::SiteCopy, now, now + took);
             now += took;
         }
-        assert!(took.abs_diff(Job::BaseBackup.step_time()) < MS, "{took:?}");
+        assert!(took.abs_diff(Job::SiteCopy.step_time()) < MS, "{took:?}");
     }
 }
 
