@@ -20,6 +20,9 @@ pub const KNOWS_IDENTITY: u32 = 8;
 pub const KNOWS_BLOOM_FILTERS: u32 = 9;
 /// The feature level of a worker that can leave up to [`COUNT_EXCEPTIONS_MAX`] keys out of a count.
 pub const KNOWS_LARGE_COUNTS: u32 = 10;
+/// The feature level of a worker whose release can read the spool's thin frames. Workers never look into frames, but
+/// they are upgraded after all frontends, and that ends the time for a rollback.
+pub const KNOWS_THIN_FRAMES: u32 = 11;
 
 /// The most keys that a count can leave out. A transaction log of the usual size names fewer.
 pub const COUNT_EXCEPTIONS_MAX: usize = 1024 * 1024;

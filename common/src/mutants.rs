@@ -259,6 +259,12 @@ mutants! {
     WritePastArchive => "write-past-archive",
     /// A frontend without an archive lets its successor believe that the log has every write.
     ArchiveGapUnmarked => "archive-gap-unmarked",
+    /// A thin frame of the spool leaves out bytes that the log has only in another form.
+    ThinUnlogged => "thin-unlogged",
+    /// The log is trimmed although a reader still needs a thin frame that names its bytes.
+    TrimPastThin => "trim-past-thin",
+    /// A successor leaves its predecessor's thin frames as they are.
+    ThinUnfilled => "thin-unfilled",
     /// A flush does not wait for the transactions under way.
     FlushAmidTransactions => "flush-amid-transactions",
     /// A shard moves to another frontend without new epochs for its partitions.

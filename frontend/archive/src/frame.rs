@@ -31,13 +31,15 @@ pub(crate) fn hash(bytes: &[u8]) -> u128 {
 }
 
 /// A compressed group of archive records, whose hash has been computed or verified.
+#[derive(Clone)]
 pub(crate) struct Frame {
     pub(crate) start: Link,
     pub(crate) end: Link,
     /// The time up to which the log is complete with this frame: no later frame has a record from
     /// before it.
     pub(crate) until: UnixMillis,
-    records_len: usize,
+    /// The size of the uncompressed records, in bytes.
+    pub(crate) records_len: usize,
     /// The frame as it is stored: header, compressed records and hash.
     pub(crate) bytes: Bytes,
 }

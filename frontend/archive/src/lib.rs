@@ -24,6 +24,7 @@ pub mod shipper;
 mod store;
 #[cfg(test)]
 mod tests;
+mod thin;
 mod track;
 
 pub use self::catalog::Catalog;

@@ -34,6 +34,9 @@ pub(crate) struct Record {
     /// so it is set only while they read the spool.
     #[prost(bool, tag = "8")]
     pub(crate) begins_batch: bool,
+    /// Whether `data` is only the hash of the data. Such records exist only in [thin frames](crate::thin).
+    #[prost(bool, tag = "9")]
+    pub(crate) is_left_out: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, prost::Enumeration)]

@@ -8,13 +8,14 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tercet_archive::TrackId;
 use tercet_archive::shipper::{self, Answer, Settings, Shipper, Source, Tenure};
+use tercet_common::message::KNOWS_THIN_FRAMES;
 use tercet_common::status::ArchiveStatus;
 use tercet_common::{Content, Database, Databases, Key, ReplicaReply, ReplicaRequest, RingConfig, RowId};
 use tercet_config::Config;
 use tercet_coordinator::api::{Found, Op, OpError, ReadLevel, ReadOp};
 use tercet_coordinator::locking::ask;
 use tercet_core::transactions::record::Position;
-use tercet_core::transactions::tap::Taken;
+use tercet_core::transactions::tap::{Awaited, Taken};
 use tercet_scheduler::{Scheduler, Step};
 
 use super::{Cluster, scan};
@@ -49,8 +50,8 @@ impl Archive {
     }
 
     /// Tells the shipper, if there is one, that a checkpoint waits for the spool. See [`Shipper::hurry`].
-    pub(super) fn hurry(&self) {
-        self.shipper.get().inspect(|shipper| shipper.hurry());
+    pub(super) fn hurry(&self, awaited: Awaited) {
+        self.shipper.get().inspect(|shipper| shipper.hurry(awaited));
     }
 
     /// Returns the status of the archive, or `None` if no archive is configured.
@@ -149,6 +150,14 @@ impl Source for ClusterSource {
 
     fn longest_retention(&self) -> Duration {
         self.cluster.upgrade().map_or(Duration::MAX, |cluster| *cluster.archive.longest_retention.lock())
+    }
+
+    fn held_bytes_max(&self) -> usize {
+        // The highest level stands for workers that have not been heard from.
+        let is_upgraded =
+            |cluster: &Arc<Cluster>| (KNOWS_THIN_FRAMES..u32::MAX).contains(&cluster.features());
+        let cluster = self.cluster.upgrade().filter(is_upgraded);
+        cluster.map_or(0, |cluster| cluster.config.memory.headroom.left() / 2)
     }
 
     fn are_disks_short(&self) -> bool {

@@ -461,8 +461,8 @@ impl Cluster {
                 if self.transactor.has_tap() != transactions.has_tap() {
                     self.transactor.has_tap.store(transactions.has_tap(), Ordering::SeqCst);
                 }
-                if transactions.awaits_release() {
-                    self.archive.hurry();
+                if let Some(awaited) = transactions.awaited_release() {
+                    self.archive.hurry(awaited);
                 }
                 if let Some(wait) = transactions.take_log_wait() {
                     log_waits.record(wait);

@@ -10,6 +10,7 @@ use tercet_common::{Content, Incarnation, Key};
 use tercet_core::Core;
 use tercet_core::op::Op;
 use tercet_core::transactions::record::{Position, Redo};
+use tercet_core::transactions::tap::TappedChange;
 use tercet_core::transactions::{Event, Transactions, names::Names, tap};
 
 use crate::plan::{Fault, Kind, Plan};
@@ -24,6 +25,11 @@ pub(crate) struct Archive {
     /// from its next whole value on.
     known: BTreeMap<Key, Content>,
     has_untapped_tenures: bool,
+    /// The incarnations of all tenures, in the order in which they began.
+    tenures: Vec<Incarnation>,
+    /// The bytes that thin frames could leave to each batch of the log, by the batch and by the index of each tenure that
+    /// has taken it. A deposed frontend may take a batch after its successor.
+    logged: BTreeMap<Position, BTreeMap<usize, Vec<Vec<u8>>>>,
 }
 
 impl Archive {
@@ -40,10 +46,13 @@ impl Archive {
             random,
             position: Position::default(),
             known: BTreeMap::new(),
+            tenures: Vec::new(),
+            logged: BTreeMap::new(),
         })
     }
 
-    pub(crate) fn taps_next_tenure(&mut self) -> bool {
+    pub(crate) fn taps_next_tenure(&mut self, incarnation: Incarnation) -> bool {
+        self.tenures.push(incarnation);
         !self.has_untapped_tenures || self.random.percent(60)
     }
 }
@@ -94,9 +103,45 @@ impl World {
             taken.batches.last().inspect(|last| tenure.transactions.release_tapped(last.position));
             Some(taken)
         });
+        for batch in taken.iter().flat_map(|taken| &taken.batches) {
+            self.check_logged(&mut archive, nth, batch);
+        }
         let has_taken = taken.map(|taken| self.store(&mut archive, taken)).is_some();
         self.archive = Some(archive);
         has_taken
+    }
+
+    /// Returns the value or the edits of a change, if the tap says that the log has them.
+    fn logged_bytes(&self, change: &TappedChange) -> Option<Vec<u8>> {
+        let content = match &change.redo {
+            _ if !change.is_logged => return None,
+            Redo::Edit { edits, .. } => return Some(edits.clone()),
+            Redo::Put(content) => pages::blocking(|| content.clone().packed()).ok()?,
+            Redo::Overflow { name, .. } => self.on_disks(name)?,
+        };
+        Some(content.inline_data().to_vec())
+    }
+
+    /// Notes the bytes that the log has in a batch according to a frontend, and checks that each later tenure which takes
+    /// the batch gets them.
+    fn check_logged(&mut self, archive: &mut Archive, nth: usize, batch: &tap::Tapped) {
+        let bytes = Vec::from_iter(batch.changes.iter().filter_map(|change| self.logged_bytes(change)));
+        let is_overflow = |change: &&TappedChange| matches!(change.redo, Redo::Overflow { .. });
+        // The model cannot read an overflow row with a body, and a successor may have deleted any overflow row.
+        let is_unread =
+            |change: &TappedChange| self.logged_bytes(change).is_none_or(|bytes| bytes.is_empty());
+        if batch.changes.iter().filter(is_overflow).any(is_unread) {
+            return;
+        }
+        let tenure = archive.tenures.iter().rposition(|it| *it == self.frontends[nth].incarnation);
+        let taken = archive.logged.entry(batch.position).or_default();
+        taken.insert(tenure.expect("each tenure is noted when it begins"), bytes);
+        let mut successions = taken.values().zip(taken.values().skip(1));
+        if let Some(lost) =
+            successions.find_map(|(earlier, later)| earlier.iter().find(|it| !later.contains(it)))
+        {
+            self.violate(format!("the batch {:?} has come back without {lost:?}", batch.position));
+        }
     }
 
     fn store(&mut self, archive: &mut Archive, taken: tap::Taken) {
@@ -109,7 +154,7 @@ impl World {
         let had = archive.position;
         for batch in taken.batches.into_iter().filter(|batch| batch.position > had) {
             archive.position = batch.position;
-            for (key, redo) in batch.changes {
+            for TappedChange { key, redo, .. } in batch.changes {
                 let before = archive.known.remove(&key);
                 let after = || match redo {
                     Redo::Put(content) => Some(content),

@@ -12,7 +12,7 @@ use tercet_core::{Core, FlushDone};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::agenda::{MILLISECOND, Time};
-use crate::archive::{self, Archive};
+use crate::archive;
 use crate::client::wall;
 use crate::gateway::Gateway;
 use crate::late_puts::SharedCore;
@@ -149,7 +149,7 @@ impl World {
         let (me, inbox) = (self.frontends[nth].incarnation, Arc::new(move |event| sender.send(event)));
         let names = Names { partitions: self.frontends[nth].partitions() };
         let mut transactions = Transactions::new(me, names, &self.plan.tuning, limits, inbox);
-        let is_tapped = self.archive.as_mut().is_some_and(Archive::taps_next_tenure);
+        let is_tapped = self.archive.as_mut().is_some_and(|archive| archive.taps_next_tenure(me));
         if is_tapped {
             transactions.open_tap();
         }

@@ -1,17 +1,19 @@
-//! Writes one shard's spool and its track, on that shard's active frontend. Four loops share the work:
+//! Writes one shard's spool and its track, on that shard's active frontend. Five loops share the work:
 //!
 //! ```text
-//! spool     the log's batches ─▶ frames in hidden keys      checkpoints wait for this, and only this
+//! spool     the log's batches ─▶ frames in hidden keys, whole or thin
+//! release   lets the log be trimmed once its thin frames are read, or else stores them whole
 //! tidy      stores how far second sites have read; deletes the frames that all readers have passed
 //! upload    those frames ─▶ log objects, and the head
 //! upkeep    new bases; deleting what is past the retention
 //! ```
 //!
-//! The last two loops run only if there is an archive. All state that a successor needs is on the workers,
-//! which refuse a deposed frontend.
+//! Checkpoints depend only on the first two loops. The last two run only if there is an archive. All state that a
+//! successor needs is on the workers, which refuse a deposed frontend.
 
 mod base;
 mod gauges;
+mod held;
 mod pieces;
 mod readers;
 mod reading;
@@ -27,7 +29,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, join, join_all};
+use futures_util::future::{BoxFuture, join_all, join3};
 use tercet_common::status::ArchiveStatus;
 use tercet_common::{Content, Key, RowId, UnixMillis};
 use tercet_core::op::{OpError, ReadLevel};
@@ -40,6 +42,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::gauges::Gauges;
 pub use self::gauges::export_metrics;
+use self::held::Held;
 use self::readers::Readers;
 pub use self::readers::{Cursor, Fingerprint, Mark, ReaderStatus};
 pub use self::reading::{Change, SpoolReader, Unreadable};
@@ -84,6 +87,10 @@ pub trait Source: Send + Sync {
     fn scheduler(&self) -> Scheduler {
         Scheduler::default()
     }
+
+    /// Returns how many bytes of frames may be held in memory while the workers have only their thin forms. It is 0
+    /// unless each frontend that may succeed this one can fill thin frames.
+    fn held_bytes_max(&self) -> usize;
 
     /// Whether the workers' disks are so full that the data must not grow.
     fn are_disks_short(&self) -> bool;
@@ -176,6 +183,7 @@ pub struct Shipper {
     /// The second sites that read the spool, loaded at their first use. Only the holder of the lock on
     /// `index` may store them.
     readers: OnceCell<parking_lot::Mutex<Readers>>,
+    held: parking_lot::Mutex<Held>,
     /// Counts the calls of [`Self::refresh`].
     refreshes: AtomicU64,
     /// The result of the spool loop's last round: the number of calls of [`Self::refresh`] that preceded the
@@ -183,6 +191,7 @@ pub struct Shipper {
     refreshed: watch::Sender<(u64, SpoolEnd)>,
     observed: watch::Sender<Observed>,
     spool_due: Notify,
+    release_due: Notify,
     upload_due: Notify,
     upkeep_due: Notify,
 }
@@ -199,10 +208,12 @@ impl Shipper {
             store: OnceCell::new(),
             index: OnceCell::new(),
             readers: OnceCell::new(),
+            held: parking_lot::Mutex::default(),
             refreshes: AtomicU64::new(0),
             refreshed: watch::Sender::default(),
             observed: watch::Sender::default(),
             spool_due: Notify::new(),
+            release_due: Notify::new(),
             upload_due: Notify::new(),
             upkeep_due: Notify::new(),
         }
@@ -220,6 +231,12 @@ impl Shipper {
                 self.refreshed.send_replace((asked, end));
             }
         };
+        let release = async {
+            loop {
+                self.release_due.notified().await;
+                self.release_awaited().await;
+            }
+        };
         let tidy = async {
             // The tap may be open only because the predecessor's was.
             self.spool_due.notify_one();
@@ -232,7 +249,7 @@ impl Shipper {
             }
         };
         if self.settings.location.is_none() {
-            return join(spool, tidy).map(drop).boxed();
+            return join3(spool, release, tidy).map(drop).boxed();
         }
         let upload = async {
             let mut is_due = true;
@@ -263,14 +280,16 @@ impl Shipper {
                 sleep(GAUGES_INTERVAL).await;
             }
         };
-        join_all([spool.boxed(), tidy.boxed(), upload.boxed(), upkeep.boxed(), gauges.boxed()])
-            .map(drop)
-            .boxed()
-    }
-
-    /// Makes the shipper spool the log's durable batches at once, because a checkpoint is waiting for that.
-    pub fn hurry(&self) {
-        self.spool_due.notify_one();
+        join_all([
+            spool.boxed(),
+            release.boxed(),
+            tidy.boxed(),
+            upload.boxed(),
+            upkeep.boxed(),
+            gauges.boxed(),
+        ])
+        .map(drop)
+        .boxed()
     }
 
     /// Waits until the archive has all writes that were acknowledged so far, or an upload has failed.

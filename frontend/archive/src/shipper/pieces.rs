@@ -57,6 +57,7 @@ impl Pieces {
             expires_at_ms: expires_at.map(|at| at.0),
             data,
             begins_batch: false,
+            is_left_out: false,
         };
         Self { next: Some(record), unread }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::frame::Frame;
+use crate::frame::Link;
 
 /// The most second sites that a cluster remembers.
 const READERS_MAX: usize = 16;
@@ -56,8 +56,9 @@ pub struct Fingerprint {
 }
 
 impl Fingerprint {
-    pub(super) fn of(frame: &Frame) -> Self {
-        Self { frame: frame.start.number, hash: (frame.end.hash as u64).max(1) }
+    /// Returns the fingerprint of the frame that ends at this link.
+    pub(super) fn ending_at(end: Link) -> Self {
+        Self { frame: end.number - 1, hash: (end.hash as u64).max(1) }
     }
 }
 
@@ -151,6 +152,11 @@ impl Readers {
 
     pub(super) fn oldest_frame(&self) -> Option<u64> {
         self.sites.values().filter_map(|site| Some(site.from?.0)).min()
+    }
+
+    /// Returns the offset at which the [oldest frame](Self::oldest_frame) that a site needs begins.
+    pub(super) fn oldest_offset(&self) -> Option<u64> {
+        self.sites.values().filter_map(|site| Some(site.from?.1)).min()
     }
 
     /// Returns the id of the spool's present stream, or `None` if the spool keeps changes for no second site.

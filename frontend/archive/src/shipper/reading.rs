@@ -95,7 +95,7 @@ impl SpoolReader {
         let frame = shipper.stored_frame(self.cursor.frame).await.ok_or(DAMAGED)?;
         let records = frame.records().map_err(|_| DAMAGED)?;
         self.records = records.into_iter().skip(self.cursor.record as usize).collect();
-        (self.frame_bytes, self.loaded) = (frame.bytes.len() as u64, Fingerprint::of(&frame));
+        (self.frame_bytes, self.loaded) = (frame.bytes.len() as u64, Fingerprint::ending_at(frame.end));
         if self.records.is_empty() { Err(DAMAGED) } else { Ok(()) }
     }
 }

@@ -164,7 +164,7 @@ impl Shipper {
     }
 
     /// Moves the log's durable batches to the spool, and returns the spool's new end as second sites see it.
-    pub(super) async fn spool_for_sites(&self) -> SpoolEnd {
+    pub(crate) async fn spool_for_sites(&self) -> SpoolEnd {
         let index = self.spool().await;
         SpoolEnd {
             stream: self.readers().await.lock().stream(),
@@ -238,7 +238,7 @@ impl Shipper {
         if fingerprint.frame >= self.index().await.next_frame() {
             return Some(false);
         }
-        self.stored_frame(fingerprint.frame).await.map(|frame| Fingerprint::of(&frame) == fingerprint)
+        self.stored_fingerprint(fingerprint.frame).await.map(|stored| stored == fingerprint)
     }
 
     /// Stores that a second site's data comes from this cluster up to `offset`, so that the site's mark is
@@ -252,7 +252,7 @@ impl Shipper {
     /// its mark can be recognized later. Only the first [`HASHES_MAX`] frames are covered.
     pub(super) async fn keep_hashes(&self, identity: &str, frames: Range<u64>) {
         let first = frames.start;
-        let read = |number| async move { Some(Fingerprint::of(&self.stored_frame(number).await?).hash) };
+        let read = |number| async move { Some(self.stored_fingerprint(number).await?.hash) };
         let hashes: Vec<_> =
             stream::iter(frames.take(HASHES_MAX)).map(read).buffered(FRAMES_AT_ONCE).collect().await;
         let hashes = hashes.into_iter().flatten().collect();
@@ -270,6 +270,7 @@ impl Shipper {
     /// `confirmed` is the offset of the mark that it has stored with them, or 0.
     pub fn advance(&self, identity: &str, cursor: Cursor, confirmed: u64) {
         self.readers.get().inspect(|readers| readers.lock().advance(identity, cursor, confirmed));
+        self.release_due.notify_one();
     }
 
     /// Whether the spool keeps changes for this site.

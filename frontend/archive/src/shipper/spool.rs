@@ -16,17 +16,18 @@ use tercet_common::{Content, Key, UnixMillis};
 use tercet_core::op::OpError;
 use tercet_core::transactions::names::Names;
 use tercet_core::transactions::record::{Position, Redo};
-use tercet_core::transactions::tap::Taken;
+use tercet_core::transactions::tap::{Taken, TappedChange};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::sleep;
 
 use super::Shipper;
 use super::gauges::report_gap;
 use super::pieces::Pieces;
-use super::readers::Tail;
-use crate::frame::{Frame, Framer, Link};
+use super::readers::{Fingerprint, Tail};
+use crate::frame::{Frame, Link};
 use crate::objects;
-use crate::record::Record;
+use crate::record::{DATA_BYTES_MAX, Record};
+use crate::thin::{Framed, ThinFrame, ThinFramer};
 use crate::track::CLOCK_STEP_MAX_MS;
 
 const INDEX: &str = "index";
@@ -35,6 +36,9 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// The number of spool frames that are written or read concurrently. It is small, because the transaction
 /// log's own batches wait behind these requests.
 pub(super) const FRAMES_AT_ONCE: usize = 4;
+/// The most new frames that are written concurrently if they are thin or compress well, and together have fewer bytes
+/// than [`FRAMES_AT_ONCE`] full ones.
+const SMALL_FRAMES_AT_ONCE: usize = 16;
 const DELETED_AT_ONCE: usize = 64;
 /// The number of attempts to read the pages of a new value for the spool, before its readers get a gap. It is
 /// small, because checkpoints wait meanwhile.
@@ -94,6 +98,10 @@ pub(super) struct Index {
     /// period. Release 0.5 drops this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) tail: Option<Tail>,
+    /// The number of the frame from which a successor looks for [thin frames](crate::thin). No reader needs a thin one
+    /// before it, or any if it is `None`. Release 0.6 drops this field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) thin_from: Option<u64>,
     /// The time up to which expiries are final: no later frame renews a key that has expired by then. It is
     /// the last [`Taken::horizon`].
     #[serde(skip)]
@@ -104,13 +112,40 @@ pub(super) struct Index {
 /// index does not name yet.
 #[derive(Default)]
 struct Appended {
+    /// The size of the whole frames, in bytes.
     bytes: u64,
+    /// The value of `bytes` up to which frames may be stored thin.
+    thin_bytes_max: u64,
+    /// The numbers and the stored forms of the frames that have yet to be put.
+    unsent: Vec<(u64, Bytes)>,
+    /// The frames that are stored thin, each with the first batch of the log that it needs.
+    thin: Vec<(Frame, Position)>,
     /// The reason why the archive's run has to end before the appended frames, if it must. Only second sites
     /// will read those frames then.
     archive_gap: Option<&'static str>,
 }
 
 impl Appended {
+    fn add(&mut self, framed: Framed) {
+        self.bytes += framed.frame.bytes.len() as u64;
+        let thin = if self.bytes <= self.thin_bytes_max { framed.thin() } else { None };
+        let Framed { frame, .. } = framed;
+        match thin {
+            Some((bytes, needs)) => {
+                self.unsent.push((frame.start.number, bytes));
+                self.thin.push((frame, needs));
+            }
+            None => self.unsent.push((frame.start.number, frame.bytes)),
+        }
+    }
+
+    /// Whether the unsent frames are as many as are put at once.
+    fn is_full(&self) -> bool {
+        self.unsent.len() >= SMALL_FRAMES_AT_ONCE
+            || self.unsent.iter().map(|(_, bytes)| bytes.len()).sum::<usize>()
+                >= FRAMES_AT_ONCE * DATA_BYTES_MAX
+    }
+
     /// Notes that the archive's run must end before the appended frames. Fails with `reason` if no second
     /// site needs the frames either, so that the append stops.
     fn end_run(&mut self, reason: &'static str, has_sites: bool) -> anyhow::Result<()> {
@@ -125,6 +160,15 @@ impl Index {
     /// during a gap of the archive.
     pub(super) fn next_frame(&self) -> u64 {
         self.tail.map_or(self.end.number, |tail| tail.frame)
+    }
+
+    pub(super) fn awaits_upload(&self, frame: u64) -> bool {
+        (self.uploaded.number..self.end.number).contains(&frame)
+    }
+
+    /// Whether a reader has yet to pass this frame. `oldest_frame` is the first one that a second site needs.
+    pub(super) fn is_needed(&self, frame: u64, oldest_frame: Option<u64>) -> bool {
+        self.awaits_upload(frame) || oldest_frame.is_some_and(|oldest| oldest <= frame)
     }
 
     /// Returns the index with which a new period begins: it has no run, and keeps the cluster's id and the
@@ -147,6 +191,11 @@ fn pair(Position { tenure, batch }: Position) -> (u64, u64) {
     (tenure, batch)
 }
 
+/// Returns `None` unless these bytes are an intact whole frame with this number.
+fn whole_frame(number: u64, mut bytes: Bytes) -> Option<Frame> {
+    Frame::split(&mut bytes).ok().filter(|frame| frame.start.number == number)
+}
+
 impl Shipper {
     /// Reads a hidden key, and returns `None` if it is absent or damaged. Other errors are retried for as
     /// long as it takes, because without the workers there is no log either.
@@ -165,10 +214,20 @@ impl Shipper {
         Some(data)
     }
 
-    /// Reads a frame of the spool. `None` if it is deleted or damaged.
+    /// Reads a frame of the spool. `None` if it is deleted or damaged, or is thin and no longer held.
     pub(super) async fn stored_frame(&self, number: u64) -> Option<Frame> {
-        let mut bytes = self.get(self.names.spool(number)).await?;
-        Frame::split(&mut bytes).ok().filter(|frame| frame.start.number == number)
+        let held = self.held.lock().frame(number);
+        match held {
+            Some(frame) => Some(frame),
+            None => whole_frame(number, self.get(self.names.spool(number)).await?),
+        }
+    }
+
+    /// Reads the fingerprint of a frame of the spool, be it whole or thin. `None` if it is deleted or damaged.
+    pub(super) async fn stored_fingerprint(&self, number: u64) -> Option<Fingerprint> {
+        let bytes = self.get(self.names.spool(number)).await?;
+        let thin_end = ThinFrame::decode(number, &bytes).map(|thin| thin.end);
+        thin_end.or_else(|| Some(whole_frame(number, bytes)?.end)).map(Fingerprint::ending_at)
     }
 
     /// Stores `bytes` under one of the spool's keys, or deletes the key if `bytes` is `None`. Retries until
@@ -262,6 +321,11 @@ impl Shipper {
             return *index;
         }
         let Some(taken) = self.source.take() else { return *index };
+        if self.held.lock().is_first_round() {
+            // The batches must reach the spool even after a panic. The readers take what is left thin for damaged.
+            let _ = AssertUnwindSafe(self.fill_thin_frames(&index, &taken.batches)).catch_unwind().await;
+            index.thin_from = None;
+        }
         let last = taken.batches.last().map_or(taken.after, |batch| batch.position);
         let (until, has_archive) = (taken.until, self.settings.location.is_some());
         if has_archive && index.run == 0 && index.tail.is_none() && self.has_whole_period(&taken) {
@@ -295,7 +359,7 @@ impl Shipper {
             self.upkeep_due.notify_one();
         }
         index.closed_in = closed_in;
-        self.source.release(last);
+        self.release_taken(last);
         *index
     }
 
@@ -314,7 +378,9 @@ impl Shipper {
         let (index, (needed, unhashed)) = {
             let index = self.index().await;
             // A successor must not believe that a site is still at a deleted frame.
-            (*index, self.change_readers(|readers| (readers.oldest_frame(), readers.unhashed())).await)
+            let sites = self.change_readers(|readers| (readers.oldest_frame(), readers.unhashed())).await;
+            self.release_passed(&index, sites.0);
+            (*index, sites)
         };
         for (identity, first) in unhashed {
             self.keep_hashes(&identity, first..index.next_frame()).await;
@@ -364,47 +430,53 @@ impl Shipper {
         }
         // The chain of hashes goes on for second sites while the archive has no run.
         let hash = index.tail.filter(|_| !index.is_open).map_or(index.end.hash, |tail| tail.hash);
-        let (mut framer, mut frames) = (Framer::new(Link { number: index.next_frame(), hash }), Vec::new());
+        let mut framer = ThinFramer::new(Link { number: index.next_frame(), hash });
+        appended.thin_bytes_max = self.room_for_thin_frames(&index).await;
         let mut time = index.until;
         for batch in batches {
             (index.position, time) = (pair(batch.position), batch.time.max(time));
             let mut begins_batch = true;
-            for (key, redo) in batch.changes {
+            for TappedChange { key, redo, is_logged } in batch.changes {
                 let mut pieces = Pieces::new(&key, Some(self.with_bytes(redo).await?), time);
                 while let Some(mut record) = self.next_piece(&mut pieces).await? {
                     record.begins_batch = std::mem::take(&mut begins_batch) && has_sites;
-                    let Some(frame) = framer.push(&record) else { continue };
-                    frames.push(frame);
-                    match frames.len() {
-                        FRAMES_AT_ONCE => {
-                            self.put_frames(&index, &mut appended, std::mem::take(&mut frames), has_sites)
-                                .await?
-                        }
-                        _ => tokio::task::yield_now().await,
+                    let Some(framed) = framer.push(record, is_logged.then_some(batch.position)) else {
+                        continue;
+                    };
+                    appended.add(framed);
+                    match appended.is_full() {
+                        true => self.put_frames(&index, &mut appended, has_sites).await?,
+                        false => tokio::task::yield_now().await,
                     }
                 }
             }
         }
         time = until.max(time);
-        frames.extend(framer.close(time));
-        self.put_frames(&index, &mut appended, frames, has_sites).await?;
+        if let Some(framed) = framer.close(time) {
+            appended.add(framed);
+        }
+        self.put_frames(&index, &mut appended, has_sites).await?;
+        let end = framer.end();
+        let first_thin = appended.thin.first().map(|(frame, _)| frame.start.number);
+        index.thin_from = self.held.lock().first().or(first_thin);
         if let Some(tail) = &mut index.tail {
-            (tail.frame, tail.hash) = (framer.end.number, framer.end.hash);
+            (tail.frame, tail.hash) = (end.number, end.hash);
             tail.offset += appended.bytes;
         }
         if let Some(reason) = appended.archive_gap {
             self.end_run(&mut index, reason).await;
-            return Ok(index);
+        } else {
+            if index.is_open {
+                (index.end, index.until) = (end, time);
+                index.backlog_bytes += appended.bytes;
+            }
+            self.save(&index).await;
         }
-        if index.is_open {
-            (index.end, index.until) = (framer.end, time);
-            index.backlog_bytes += appended.bytes;
-        }
-        self.save(&index).await;
+        self.held.lock().add(appended.thin);
         Ok(index)
     }
 
-    async fn with_bytes(&self, redo: Redo) -> anyhow::Result<Redo> {
+    pub(super) async fn with_bytes(&self, redo: Redo) -> anyhow::Result<Redo> {
         match redo {
             Redo::Overflow { name, expires_at, .. } => match self.get_content(name).await {
                 Some(content) => Ok(Redo::Put(content.expiring(expires_at))),
@@ -433,10 +505,8 @@ impl Shipper {
         &self,
         index: &Index,
         appended: &mut Appended,
-        frames: Vec<Frame>,
         has_sites: bool,
     ) -> anyhow::Result<()> {
-        appended.bytes += frames.iter().map(|frame| frame.bytes.len() as u64).sum::<u64>();
         let (backlog, max) = (index.backlog_bytes + appended.bytes, self.settings.backlog_bytes_max);
         let is_piling_up =
             self.observed.borrow().upload_error.is_some() && backlog > max / SHORT_BACKLOG_PARTS;
@@ -445,13 +515,16 @@ impl Shipper {
         } else if index.is_open && is_piling_up && self.source.are_disks_short() {
             appended.end_run("the workers' disks have no room for the backlog", has_sites)?;
         }
-        join_all(
-            frames.into_iter().map(|frame| self.put(self.names.spool(frame.start.number), Some(frame.bytes))),
-        )
-        .await;
-        // This releases nothing, but shows progress.
-        self.source.release(Position::default());
+        let unsent = std::mem::take(&mut appended.unsent);
+        join_all(unsent.into_iter().map(|(number, bytes)| self.put(self.names.spool(number), Some(bytes))))
+            .await;
+        self.show_progress();
         Ok(())
+    }
+
+    /// Tells a checkpoint that waits for the spool that it is not stuck. This releases nothing.
+    pub(super) fn show_progress(&self) {
+        self.source.release(Position::default());
     }
 }
 
@@ -492,6 +565,8 @@ mod tests {
         let tail = r#"13,"tail":{"epoch":16,"frame":17,"offset":18,"deleted":19,"hash":20}}"#;
         let stored = stored.replace("13}", tail);
         assert_stored_as(&index, &stored);
+        let thin = Index { thin_from: Some(21), ..index };
+        assert_stored_as(&thin, &stored.replace("20}}", r#"20},"thin_from":21}"#));
         let without_hash: Index = serde_json::from_str(&stored.replace(r#","hash":20"#, "")).unwrap();
         assert_eq!(without_hash.next_frame(), 17);
         assert_eq!(Names::UNSHARDED.spool(INDEX).as_bytes(), b"{t10790}spool.index");

@@ -134,16 +134,18 @@ impl Shipper {
     }
 
     /// Uploads the next frames of the backlog as one log object, and advances `uploaded` both in the caller's
-    /// `index` and in the stored one. A damaged frame ends the run with a gap.
+    /// `index` and in the stored one. A damaged frame ends the run with a gap, once the frames before it are uploaded.
     async fn upload_object(&self, store: &Store, index: &mut Index) -> anyhow::Result<()> {
         let (first, mut frames, mut size) = (index.uploaded.number, Vec::new(), 0);
-        let reads = stream::iter(first..index.end.number).map(|number| self.get(self.names.spool(number)));
+        let reads = stream::iter(first..index.end.number).map(|number| self.stored_frame(number));
         let mut reads = reads.buffered(FRAMES_AT_ONCE);
         while size < OBJECT_BYTES
-            && let Some(bytes) = reads.next().await
+            && let Some(frame) = reads.next().await
         {
-            let frame = bytes.and_then(|mut bytes| Frame::split(&mut bytes).ok());
             let Some(frame) = frame.filter(|frame| frame.start == index.uploaded) else {
+                if !frames.is_empty() {
+                    break;
+                }
                 let (mut latest, reason) = (self.index().await, "a frame on the workers is damaged");
                 (latest.uploaded, latest.backlog_bytes) = (latest.end, 0);
                 self.end_run(&mut latest, reason).await;
@@ -158,6 +160,7 @@ impl Shipper {
         (latest.uploaded, latest.uploaded_until) = (index.uploaded, object.until);
         latest.backlog_bytes -= size;
         self.save(&latest).await;
+        self.release_due.notify_one();
         self.observed.send_modify(|observed| {
             observed.uploaded_until = Some(object.until);
             if let Some(left) = observed.base_due_in {

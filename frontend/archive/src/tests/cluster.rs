@@ -2,7 +2,7 @@
 //! of its own, and writes its archive to a directory.
 
 use std::collections::BTreeMap;
-use std::future::ready;
+use std::future::{pending, ready};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,8 +13,9 @@ use tercet_common::value::{List, Open};
 use tercet_common::{Content, Database, Key, RowId, UnixMillis, Value};
 use tercet_core::op::{OpError, ReadLevel};
 use tercet_core::transactions::record::{Position, Redo};
-use tercet_core::transactions::tap::{Taken, Tapped};
+use tercet_core::transactions::tap::{Taken, Tapped, TappedChange};
 use tercet_scheduler::Step;
+use tokio::sync::Notify;
 
 use crate::shipper::{Answer, Settings, Shipper, Source, Tenure};
 use crate::{BUCKETS, Catalog, Location, Store};
@@ -32,10 +33,18 @@ pub(super) struct State {
     pub(super) tenure: Tenure,
     /// The state of the first shard, or `None` if this is the first shard.
     pub(super) first_shard: Option<Arc<Mutex<State>>>,
-    /// The shard's log of changes. It is never trimmed, so each successor is offered all batches again.
+    /// The shard's log of changes, each of which is a batch. A successor is offered all but the `trimmed` ones again.
     pub(super) log: Vec<(UnixMillis, Key, Redo)>,
     pub(super) taken: usize,
+    pub(super) trimmed: usize,
+    pub(super) released: Position,
     pub(super) complete_after: Position,
+    pub(super) held_bytes_max: Option<usize>,
+    /// The bytes of all puts so far.
+    pub(super) put_bytes: usize,
+    /// The number of puts that still succeed, if it is limited. Later ones notify `crashed`, and never end.
+    pub(super) puts_left: Option<usize>,
+    pub(super) crashed: Arc<Notify>,
     pub(super) listings: usize,
     /// A hook that runs before each listing of keys. The listing fails if the hook returns `false`.
     pub(super) before_listing: Option<fn(&mut Self) -> bool>,
@@ -50,6 +59,12 @@ impl State {
         self.log.push((UnixMillis(self.now), key.clone(), redo));
         self.now += 1;
         self.keys.insert(key, content);
+    }
+
+    /// Trims the log as far as the shipper has released it.
+    pub(super) fn trim(&mut self) {
+        self.trimmed = self.trimmed.max(self.released.batch as usize);
+        self.complete_after = self.complete_after.max(self.released);
     }
 
     /// Appends `item` to the list `name`, and trims the list to its last three items.
@@ -81,15 +96,19 @@ impl Source for Mutex<State> {
     fn take(&self) -> Option<Taken> {
         let mut state = self.lock();
         let tenure = state.tenure.track.period.max(1);
-        let batch = |(batch, (time, key, redo))| Tapped {
-            position: Position { tenure, batch },
-            time,
-            changes: vec![(key, redo)],
+        let batch = |(batch, (time, key, redo))| {
+            let is_logged = !matches!(&redo, Redo::Put(content) if content.is_paged());
+            let changes = vec![TappedChange { key, redo, is_logged }];
+            Tapped { position: Position { tenure, batch }, time, changes }
         };
-        let batches = (1..).zip(state.log.clone()).skip(state.taken).map(batch).collect();
+        let batches = (1..).zip(state.log.clone()).skip(state.taken.max(state.trimmed)).map(batch).collect();
         (state.taken, state.now) = (state.log.len(), state.now + 1);
         let until = UnixMillis(state.now);
         Some(Taken { after: state.complete_after, batches, until, horizon: until })
+    }
+
+    fn held_bytes_max(&self) -> usize {
+        self.lock().held_bytes_max.unwrap_or(usize::MAX)
     }
 
     fn are_disks_short(&self) -> bool {
@@ -97,7 +116,9 @@ impl Source for Mutex<State> {
     }
 
     fn release(&self, upto: Position) {
-        assert!(upto.batch <= self.lock().taken as u64 || upto == self.lock().complete_after);
+        let mut state = self.lock();
+        assert!(upto.batch <= state.taken as u64 || upto == state.complete_after);
+        state.released = state.released.max(upto);
     }
 
     fn get(&self, key: Key) -> Answer<'_, Option<Content>> {
@@ -118,7 +139,14 @@ impl Source for Mutex<State> {
     fn put(&self, key: Key, content: Content) -> Answer<'_, ()> {
         let panics = std::mem::take(&mut self.lock().next_put_panics);
         assert!(!panics, "the test asks for this panic");
-        self.lock().keys.insert(key, content);
+        let mut state = self.lock();
+        if state.puts_left == Some(0) {
+            state.crashed.notify_one();
+            return Box::pin(pending());
+        }
+        state.puts_left = state.puts_left.map(|left| left - 1);
+        state.put_bytes += content.data_len();
+        state.keys.insert(key, content);
         Box::pin(ready(Ok(())))
     }
 
@@ -174,7 +202,7 @@ impl Cluster {
     /// state.
     pub(super) fn successor(&self) -> Self {
         let mut state = self.state.lock().clone();
-        state.tenure.begins_period = false;
+        (state.tenure.begins_period, state.puts_left, state.crashed) = (false, None, Arc::default());
         Self::with(&self.dir, state)
     }
 

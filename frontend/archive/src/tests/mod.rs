@@ -6,6 +6,7 @@ mod remedies;
 mod s3;
 mod server;
 mod shards;
+mod thin;
 
 use std::ffi::OsStr;
 use std::fs;
@@ -26,7 +27,7 @@ use crate::store::errors::without_secrets;
 use crate::{Catalog, EventKind, Location};
 
 /// Returns `len` pseudo-random bytes, which do not compress. They are the same in every call.
-fn noise(len: usize) -> Vec<u8> {
+pub(crate) fn noise(len: usize) -> Vec<u8> {
     let mut bytes = vec![0; len];
     blake3::Hasher::new().finalize_xof().fill(&mut bytes);
     bytes

@@ -559,6 +559,7 @@ fn every_broken_rule_is_noticed() {
         (Mutant::WritePastArchive, tap::a_successor_finds_what_was_not_released),
         (Mutant::ArchiveBeforeLog, tap::a_batch_in_flight_holds_the_time_back),
         (Mutant::ArchiveGapUnmarked, tap::a_frontend_without_a_tap_leaves_a_gap),
+        (Mutant::ThinUnlogged, tap::a_change_counts_as_logged_only_if_a_successor_gets_the_same_bytes),
         (Mutant::CloseUnrecovered, closing::a_log_is_not_closed_before_it_is_read),
         (Mutant::CloseUnapplied, closing::steps_that_cannot_be_applied_keep_a_log_open_for_a_successor),
         (Mutant::CloseUntrimmed, closing::a_log_is_not_closed_before_a_quorum_has_its_trimmed_head),

@@ -175,6 +175,14 @@ impl Transactions {
         WINDOW_BYTES.min((steps * STEP_BYTES as f64).max(behind * WINDOW_BYTES as f64) as usize)
     }
 
+    /// Whether this checkpoint must not wait for the spool's readers: somebody waits for it, or it has put its keys and
+    /// is late. It is late once bulk writers are slowed down, or the next checkpoint is well past its time.
+    pub(super) fn is_trimming_urgent(&self, checkpoint: &Checkpoint) -> bool {
+        let patience = self.limits.segment_age_max * 3 / 2;
+        let is_late = self.debt() > 0.0 || self.now >= checkpoint.segment.grew_at + patience;
+        self.is_closing || self.barriers.want_checkpoint() || checkpoint.stage == Stage::Trimming && is_late
+    }
+
     /// Whether [`Self::drive_checkpoint`] can begin or advance a checkpoint at once.
     pub(super) fn checkpoint_can_go_on(&self) -> bool {
         // The steps of a large transaction reach their entries some turns after the log.

@@ -13,6 +13,7 @@ use super::answers::Waiting;
 use super::expiry::expiry_of_deleted;
 use super::operations::{Purpose, Write};
 use super::record::{self, Position, Redo};
+use super::tap::TappedChange;
 use super::working_set::{EntryId, LoadFailure, Logged, LoggedStep, Version};
 use super::{Caller, Cores, Order, Phase, Transaction, TransactionId, Transactions, tap};
 use crate::op::{CommitError, OpError, Written};
@@ -54,7 +55,7 @@ impl KeyChange {
     /// Returns the change in the form that the archive stores. The archive has no in-doubt writes to beware of, so it
     /// takes edits wherever there are some. A value of up to `whole_max` bytes is stored whole, since it is no longer
     /// than edits.
-    fn archived(&self, whole_max: usize) -> (Key, Redo) {
+    fn archived(&self, whole_max: usize) -> TappedChange {
         let is_short = self.content.data_len() <= whole_max && self.content.body().is_none();
         let redo = if is_short || self.edits.is_none() && !self.keeps_bytes {
             Redo::Put(self.content.clone())
@@ -64,7 +65,7 @@ impl KeyChange {
                 expires_at: self.content.expires_at(),
             }
         };
-        (self.key.clone(), redo)
+        TappedChange { key: self.key.clone(), redo, is_logged: false }
     }
 
     /// About how many bytes it writes.
@@ -84,8 +85,9 @@ pub(super) struct Commit {
     /// A guard that is dropped once no later commit can overtake this one. See [`Order::unplaced`].
     _unplaced: Option<Box<dyn Send>>,
     staged: Vec<Staged>,
-    /// The changes for the archive.
-    tapped: Vec<(Key, Redo)>,
+    /// The changes for the archive, in the order in which they are first staged, and the number of those that have been.
+    tapped: Vec<TappedChange>,
+    tapped_staged: usize,
     /// Records that name the parts stored so far, and the records that follow them.
     parts: Vec<u8>,
     records: Vec<u8>,
@@ -151,6 +153,7 @@ impl Transactions {
             records: Vec::with_capacity(RECORD_BYTES * changes.len().min(self.limits.slice_keys)),
             rest: changes.into(),
             tapped,
+            tapped_staged: 0,
             is_direct,
             is_squashed: transaction.optional.is_some(),
             _unplaced: unplaced,
@@ -224,6 +227,8 @@ impl Transactions {
         change: KeyChange,
     ) -> Result<(), CommitError> {
         let KeyChange { key, content, edits, .. } = change;
+        let is_tapped = commit.tapped.get(commit.tapped_staged).is_some_and(|next| next.key == key);
+        commit.tapped_staged += usize::from(is_tapped);
         let edits = edits.filter(|edits| edits.len() <= EDITS_BYTES_MAX);
         let at =
             self.entries.find(&key).filter(|at| self.entries[*at].is_held_by(id)).ok_or(OpError::NotTaken)?;
@@ -302,6 +307,9 @@ impl Transactions {
             }
         };
         redo.encode(&key, None, &mut commit.records);
+        if is_tapped {
+            commit.tapped[commit.tapped_staged - 1].note_logged(&redo);
+        }
         if commit.records.len() > self.limits.batch_max {
             commit.check_may_wait()?;
             let part = Content::string(std::mem::take(&mut commit.records), None);

@@ -15,6 +15,7 @@ use super::log::Put;
 use super::names::Names;
 use super::operations::{Purpose, Write};
 use super::record::{self, Head, Position, Record, Redo, Slot, Stored};
+use super::tap::TappedChange;
 use super::unapplied::KeyState;
 use super::working_set::{Logged, LoggedStep};
 use super::{Cores, Transactions, tap};
@@ -233,7 +234,8 @@ impl Transactions {
         Branch::RecoveredCarriedStep.reached_if(origin.is_some());
         if self.tap.is_some() && origin.is_none() && tap::covers(&entry.key) {
             let opened = result.as_ref().map(|row| Redo::Put(row.content.clone()));
-            let change = (entry.key.clone(), opened.unwrap_or_else(|| redo.clone()));
+            let (key, is_logged) = (entry.key.clone(), opened.is_none());
+            let change = TappedChange { key, redo: opened.unwrap_or_else(|| redo.clone()), is_logged };
             self.tap_changes(position, vec![change], None);
         }
         let entry = &mut self.entries[at];

@@ -4,9 +4,10 @@
 //! trimmed, so a successor finds in the log whatever was not released.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::{Database, Key, UnixMillis};
+use tercet_common::{Content, DataType, Database, Key, UnixMillis};
 
 use super::log::Put;
 use super::record::{Position, Redo};
@@ -35,8 +36,47 @@ pub struct Tapped {
     pub position: Position,
     /// After each of its commands arrived, and before any was answered.
     pub time: UnixMillis,
+    pub changes: Vec<TappedChange>,
+}
+
+/// The change of one key, in the form that the spool's readers get.
+#[derive(Clone, Debug)]
+pub struct TappedChange {
+    pub key: Key,
     /// Only a recovered batch has [`Redo::Overflow`], which the shell must read.
-    pub changes: Vec<(Key, Redo)>,
+    pub redo: Redo,
+    /// Whether the log has the value or the edits byte for byte. A successor then takes the same bytes from the same
+    /// batch, unless that batch has been released.
+    pub is_logged: bool,
+}
+
+impl TappedChange {
+    /// Notes the step that the log gets for this change. It may have another form, such as a whole value for edits, a
+    /// root for a collection, or a tombstone for a value that has expired.
+    pub(super) fn note_logged(&mut self, step: &Redo) {
+        let is_same = |value: &Content, logged: &Content| match (value.open(), logged.open()) {
+            (Some(open), Some(logged)) => Arc::ptr_eq(open, logged) && !open.is_paged(),
+            _ => value.is_plain() && std::ptr::eq(value.inline_data(), logged.inline_data()),
+        };
+        self.is_logged = match (&self.redo, step) {
+            (Redo::Edit { edits, .. }, Redo::Edit { edits: logged, .. }) => edits == logged,
+            (Redo::Put(value), Redo::Put(logged)) => is_same(value, logged),
+            // A collection may come back from its overflow row in another encoding.
+            (Redo::Put(value), Redo::Overflow { content: Some(logged), .. }) => {
+                matches!(value, Content::Value { data_type: DataType::String, .. }) && is_same(value, logged)
+            }
+            _ => mutants::on(Mutant::ThinUnlogged),
+        };
+    }
+}
+
+/// The result of [`Transactions::awaited_release`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Awaited {
+    /// The batch up to which the checkpoint needs the log released.
+    pub upto: Position,
+    /// Whether a further wait would hold somebody up. The shell must not wait for the spool's readers then.
+    pub is_urgent: bool,
 }
 
 /// The result of [`Transactions::take_tapped`].
@@ -54,7 +94,7 @@ pub struct Taken {
 #[derive(Default)]
 pub(super) struct Tap {
     /// The changes of the open batch.
-    open: Vec<(Key, Redo)>,
+    open: Vec<TappedChange>,
     /// The size of the changes that transactions have added to `open`, in bytes.
     open_bytes: usize,
     /// The earliest time by which a transaction of the open batch has judged expiry.
@@ -157,9 +197,15 @@ impl Transactions {
         })
     }
 
+    /// Says what the running checkpoint waits for, if it [awaits a release](Self::awaits_release).
+    pub fn awaited_release(&self) -> Option<Awaited> {
+        let checkpoint = self.checkpoint.as_ref().filter(|_| self.awaits_release())?;
+        Some(Awaited { upto: checkpoint.segment.last_tapped, is_urgent: self.is_trimming_urgent(checkpoint) })
+    }
+
     /// Closes the open batch if these changes of one transaction would take it past [`BATCH_BYTES_MAX`].
-    pub(super) fn make_room_in_tap(&mut self, changes: &[(Key, Redo)]) {
-        let size = |(key, redo): &(Key, Redo)| match redo {
+    pub(super) fn make_room_in_tap(&mut self, changes: &[TappedChange]) {
+        let size = |TappedChange { key, redo, .. }: &TappedChange| match redo {
             Redo::Put(content) => key.as_bytes().len() + content.data_len(),
             Redo::Edit { edits, .. } => key.as_bytes().len() + edits.len(),
             Redo::Overflow { .. } => key.as_bytes().len(),
@@ -180,7 +226,7 @@ impl Transactions {
     pub(super) fn tap_changes(
         &mut self,
         position: Position,
-        changes: Vec<(Key, Redo)>,
+        changes: Vec<TappedChange>,
         wall: Option<UnixMillis>,
     ) {
         if let Some(tap) = &mut self.tap

@@ -27,7 +27,7 @@ use tercet_coordinator::transaction::{Committed, Intent, KeyChange, Locked, Lock
 use tercet_coordinator::{Accuracy, Change, CommitError, Coordinator, Op, OpError, ReadLevel};
 use tercet_core::transactions::names;
 use tercet_core::transactions::record::{Position, Redo};
-use tercet_core::transactions::tap::{Taken, Tapped};
+use tercet_core::transactions::tap::{Taken, Tapped, TappedChange};
 use tercet_hub::inbox::{Inbox, Push};
 use tercet_hub::tracking::{Mode, Prefixes, Tracker};
 use tercet_proto::frontends::SiteHello;
@@ -156,10 +156,11 @@ impl shipper::Source for Logged {
 
     fn take(&self) -> Option<Taken> {
         let (mut disks, until) = (self.disks.lock(), UnixMillis::now());
+        let change = |(key, redo): (Key, Redo)| TappedChange { key, redo, is_logged: true };
         let batch = |(number, changes): &(u64, Vec<_>)| Tapped {
             position: position(*number),
             time: until,
-            changes: changes.clone(),
+            changes: changes.iter().cloned().map(change).collect(),
         };
         let batches = disks.log[disks.taken..].iter().map(batch).collect();
         disks.taken = disks.log.len();
@@ -172,6 +173,10 @@ impl shipper::Source for Logged {
         disks.log.drain(..count);
         (disks.taken, disks.complete_after) =
             (disks.taken - count, disks.complete_after.map(|after| after.max(upto.batch)));
+    }
+
+    fn held_bytes_max(&self) -> usize {
+        usize::MAX
     }
 
     fn are_disks_short(&self) -> bool {
@@ -441,6 +446,27 @@ async fn switched() -> (Cluster, Cluster) {
     assert!(first.source.followers()[0].has_all);
     second.site.promote(false).await.unwrap();
     (first, second)
+}
+
+#[tokio::test(start_paused = true)]
+async fn thin_frames_reach_a_site_from_memory_and_after_a_failover() {
+    let (mut first, second, mut importer) = pair().await;
+    let mut random = StdRng::seed_from_u64(1);
+    for fails_over in [false, true] {
+        let value = Content::string(Vec::from_iter((0..40_000).map(|_| random.random::<u8>())), None);
+        first.write([(key(0, "large"), value.clone())]).await;
+        first.site.spool().unwrap().refresh().await;
+        assert!(first.engine.disks.lock().spool.values().all(|stored| stored.data_len() < 1_000));
+        if fails_over {
+            first.fail_over(|disks| assert_eq!(disks.log.len(), 1)).await;
+            importer = Importer::connect(&first, &second).await;
+        }
+        importer.catch_up().await.unwrap();
+        assert!(second.content(key(0, "large")).await == Some(value));
+        sleep(TIDYING).await;
+        assert!(first.engine.disks.lock().log.is_empty());
+    }
+    assert_eq!(first.copies(), 0);
 }
 
 #[tokio::test(start_paused = true)]
