@@ -134,13 +134,13 @@ async fn info(client: &mut Client, section: &str, name: &str) -> String {
 #[tokio::test]
 #[ignore = "slow: starts a cluster of its own"]
 async fn crashed_sites_of_format_12_continue_without_a_copy() {
-    Box::pin(sites_continue_without_a_copy("format_12")).await;
+    Box::pin(sites_continue_without_a_copy("format_12", &[])).await;
 }
 
 #[tokio::test]
 #[ignore = "slow: starts a cluster of its own"]
 async fn crashed_sites_of_format_13_continue_and_remember_their_protections() {
-    let source = Box::pin(sites_continue_without_a_copy("format_13")).await;
+    let source = Box::pin(sites_continue_without_a_copy("format_13", &[])).await;
     let is_missed = async || {
         let status = tercet(&["status", "--json", "--rest", &source.rest.to_string()]).await;
         String::from_utf8_lossy(&status.stdout).contains("earlier setting `maxmemory").then_some(())
@@ -148,9 +148,17 @@ async fn crashed_sites_of_format_13_continue_and_remember_their_protections() {
     eventually("the source misses its `maxmemory`", is_missed).await;
 }
 
-/// Opens a source and its second site, and lets the site catch up. Returns the source.
-async fn sites_continue_without_a_copy(format: &str) -> Parts {
-    let (source_parts, mut source, _) = Box::pin(open(format, &[])).await;
+#[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
+async fn crashed_sites_of_format_14_continue_through_a_thin_frame() {
+    Box::pin(sites_continue_without_a_copy("format_14", &["thin frame"])).await;
+}
+
+/// Opens a source and its second site, and lets the site catch up. Returns the source, whose spool must have had the
+/// words `spooled`.
+async fn sites_continue_without_a_copy(format: &str, spooled: &[&str]) -> Parts {
+    let (source_parts, mut source, found) = Box::pin(open(format, spooled)).await;
+    assert!(found.iter().all(|databases| databases.contains(&Database::TRANSACTIONS)), "{found:?}");
     let (_site_parts, mut site, _) = Box::pin(open(&format!("{format}_site"), &[])).await;
     assert_eq!(site.command("LRANGE list 0 -1").await, Reply::Array(vec![Reply::bulk("copied")]));
     let from = format!("redis://127.0.0.1:{}", info(&mut source, "server", "tcp_port").await);
@@ -160,6 +168,7 @@ async fn sites_continue_without_a_copy(format: &str) -> Parts {
     let all = Reply::Array(["copied", "spooled", "logged"].map(Reply::bulk).into());
     let has_all = async || (site.command("LRANGE list 0 -1").await == all).then_some(());
     eventually("the site has the source's last writes", has_all).await;
+    assert!(site.command("GET noise").await == source.command("GET noise").await);
     assert_eq!(info(&mut source, "stats", "sync_full").await, "0");
     source_parts
 }
