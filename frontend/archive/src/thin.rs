@@ -16,7 +16,7 @@ const MAGIC: &[u8] = b"thin frame\n";
 /// The size of a whole frame, in bytes, from which a thin one is worth a wait for its readers.
 const FRAME_BYTES_MIN: usize = 32 * 1024;
 /// The length of a record's data, in bytes, from which its hash takes its place.
-const DATA_BYTES_MIN: usize = 64;
+pub(crate) const DATA_BYTES_MIN: usize = 64;
 
 /// Records, each with the position of the log's batch that has its data, if one has.
 type Records = Vec<(Record, Option<Position>)>;

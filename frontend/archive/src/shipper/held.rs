@@ -17,7 +17,7 @@ use super::Shipper;
 use super::pieces::Pieces;
 use super::spool::{FRAMES_AT_ONCE, Index};
 use crate::frame::{Frame, hash};
-use crate::thin::ThinFrame;
+use crate::thin::{DATA_BYTES_MIN, ThinFrame};
 
 /// The most bytes of frames that are held. A reader that is this far behind would not pass new frames in time either.
 const HELD_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -94,14 +94,15 @@ impl Shipper {
     }
 
     /// Returns how many bytes of the next frames may be stored thin. That is none if they would have to be stored
-    /// whole soon afterwards.
+    /// whole soon afterwards, or perhaps into the reserve of a full disk.
     pub(super) async fn room_for_thin_frames(&self, index: &Index) -> u64 {
         let sites_offset = self.readers().await.lock().oldest_offset();
         let sites_lag =
             index.tail.zip(sites_offset).map_or(0, |(tail, from)| tail.offset.saturating_sub(from));
         let archive_lag = if index.is_open { index.backlog_bytes } else { 0 };
         let do_uploads_fail = index.is_open && self.observed.borrow().upload_error.is_some();
-        if do_uploads_fail {
+        // The first round has the recovered batches, whose collections a further successor might encode differently.
+        if do_uploads_fail || self.source.are_disks_short() || self.held.lock().is_first_round() {
             return 0;
         }
         let bytes_max = HELD_BYTES_MAX.min(self.source.held_bytes_max()) as u64;
@@ -210,17 +211,21 @@ impl Shipper {
     /// Returns the data of records that has one of the `wanted` hashes, as far as these batches have it.
     async fn find_in_log(&self, batches: &[Tapped], wanted: BTreeSet<u128>) -> BTreeMap<u128, Bytes> {
         let mut found = BTreeMap::new();
-        for batch in batches {
+        for changes in batches.iter().flat_map(|batch| batch.changes.chunks(FRAMES_AT_ONCE)) {
             if found.len() == wanted.len() {
                 break;
             }
-            for changes in batch.changes.chunks(FRAMES_AT_ONCE) {
-                let data = join_all(changes.iter().map(|change| self.logged_data(change))).await;
-                let hashed = data.into_iter().flatten().map(|data| (hash(&data), data));
-                found.extend(hashed.filter(|(hash, _)| wanted.contains(hash)));
+            let all = join_all(changes.iter().map(|change| self.logged_data(change))).await;
+            for data in all.into_iter().flatten().filter(|data| data.len() >= DATA_BYTES_MIN) {
+                let hash = hash(&data);
+                if wanted.contains(&hash) {
+                    found.insert(hash, data);
+                }
+                // One batch can have a transaction of any size, and clients need the thread.
+                tokio::task::consume_budget().await;
             }
             self.show_progress();
-            tokio::task::yield_now().await;
+            tokio::task::consume_budget().await;
         }
         found
     }
