@@ -19,8 +19,8 @@ pub(crate) async fn json(cluster: &Cluster, args: &[&str]) -> Value {
 
 /// The key and the value in one line of an export.
 fn entry(line: &str) -> (String, String) {
-    let line: Value = serde_json::from_str(line).unwrap();
-    ["key", "value"].map(|field| line[field].as_str().unwrap().to_owned()).into()
+    let line: Value = serde_json::from_str(line).expect("each line is JSON");
+    ["key", "value"].map(|field| line[field].as_str().expect("it is text").to_owned()).into()
 }
 
 #[tokio::test]
