@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::block::{Item, Pair, Records};
+use super::block::{Item, Pair, Records, offset};
 use super::node::{Child, Children, Link, open, totals};
 use super::splice::{group, overflows_root, shape_root, splice};
 use super::{sizes, spend};
@@ -175,6 +175,18 @@ impl Tree {
             });
         }
         found
+    }
+
+    /// Lends the encoded records from the first of these ranks to the end of its block, with the number of ranks that
+    /// are left. `visit` returns how many records it has taken, at least one, and is called again for the rest.
+    pub(crate) fn for_each_encoded(&self, ranks: Range<usize>, mut visit: impl FnMut(&[u8], usize) -> usize) {
+        let (mut rank, end) = (ranks.start, ranks.end.min(self.len));
+        while rank < end {
+            rank += self.block_at(rank, |block, first| {
+                spend(sizes().block_records_max / 4 + block.len() / BYTES_PER_WORK);
+                visit(&block[offset(block, rank - first)..], end - rank)
+            });
+        }
     }
 
     /// Visits all records in order. Quicker than [`Self::iter`].

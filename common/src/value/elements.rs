@@ -85,6 +85,7 @@ pub(super) fn numbered(number: u64, name: &[u8]) -> Buffer {
 
 /// Splits a key built by [`numbered`] into its number and its name. A key that is too short interrupts the run as
 /// damaged.
+#[inline]
 pub(super) fn split_number(key: &[u8]) -> (u64, &[u8]) {
     let (number, name) = crate::pages::intact(key.split_first_chunk().ok_or(Damaged));
     (u64::from_be_bytes(*number), name)

@@ -11,10 +11,13 @@ use smallvec::smallvec;
 use super::elements::{Buffer, Trees, Visitor, numbered, split_number};
 use super::{Collection, Damaged, Edits};
 use crate::encoding::Record;
-use crate::pages::{Tree, spend};
+use crate::pages::{Tree, intact, spend};
 
 /// The length of a rope's chunks, in bytes. Chunks are short because a changed bit is stored with its whole chunk.
 pub(super) const CHUNK_BYTES: usize = 126;
+/// The bytes of a chunk's record before its data: the name with its length, and the length of the data plus one.
+const CHUNK_HEADER_BYTES: usize = 10;
+const _: () = assert!(CHUNK_BYTES + 1 < 0x80, "the length of a chunk takes one byte");
 /// The greatest length of a rope, in bytes. It is above any limit that can be set for a string.
 const LEN_MAX: usize = 1 << 30;
 
@@ -66,6 +69,33 @@ impl Rope {
             (start < end && is_done(start, &chunk[start - offset..end - offset]))
                 || offset + CHUNK_BYTES >= range.end
         });
+    }
+
+    /// Returns the number of set bits in `range`, given a function that counts those of some bytes.
+    ///
+    /// Chunks are too short for vector instructions. So this counts whole blocks of them as they are encoded, and
+    /// subtracts the bits of their names and lengths.
+    pub fn count_ones(&self, range: Range<usize>, count: impl Fn(&[u8]) -> usize) -> usize {
+        let start = range.start.next_multiple_of(CHUNK_BYTES).min(range.end);
+        let end = (range.end - range.end % CHUNK_BYTES).max(start);
+        let mut ones = count(&self.read(range.start..start)) + count(&self.read(end..range.end));
+        let (rank_of, mut headers) = (|offset| self.chunks.search(&name(offset)).0, Vec::new());
+        self.chunks.for_each_encoded(rank_of(start)..rank_of(end), |block, wanted| {
+            // Counting comes first, because it brings the block into the processor's cache.
+            ones += count(block);
+            let (mut rest, mut taken) = (block, 0);
+            headers.clear();
+            while taken < wanted && !rest.is_empty() {
+                let header: &[u8; CHUNK_HEADER_BYTES] = intact(rest.first_chunk().ok_or(Damaged));
+                headers.extend_from_slice(header);
+                let len = usize::from(header[CHUNK_HEADER_BYTES - 1]).wrapping_sub(1);
+                rest = intact(rest[CHUNK_HEADER_BYTES..].get(len..).ok_or(Damaged));
+                taken += 1;
+            }
+            ones -= count(&headers) + count(rest);
+            intact(Some(taken).filter(|taken| *taken > 0).ok_or(Damaged))
+        });
+        ones
     }
 
     pub fn to_bytes(&self) -> Bytes {
@@ -181,6 +211,10 @@ mod tests {
                 model.resize(model.len().max(offset + bytes.len()), 0);
                 model[offset..offset + bytes.len()].copy_from_slice(&bytes);
                 prop_assert!(rope.read(start..start + len).iter().eq(model.iter().skip(start).take(len)));
+                let count = |bytes: &[u8]| bytes.iter().map(|byte| byte.count_ones() as usize).sum();
+                for range in [start..start + len, len..start.max(len)] {
+                    prop_assert_eq!(rope.count_ones(range.clone(), count), count(&rope.read(range)));
+                }
             }
             prop_assert_eq!(rope.to_bytes(), model);
             check_elements(&before, &mut rope);

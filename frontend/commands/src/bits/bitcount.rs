@@ -5,7 +5,7 @@ use tercet_common::pages;
 use super::range::{BitRange, Unit};
 use super::{BYTES_PER_WORK, kernels};
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View,
 };
 
 pub(super) static BITCOUNT: Command = Command {
@@ -44,23 +44,20 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
         let range = BitRange::clamp(start, end, unit, len);
         // The work is charged in advance, so that a long count moves to a thread with nothing to repeat.
         pages::spend(range.bytes().len() / BYTES_PER_WORK);
-        let mut ones = 0;
-        view.visit_string(0, range.bytes(), |offset, part| {
-            ones += count(range, offset, part);
-            false
-        });
-        Ok(Reply::length(ones))
+        Ok(Reply::length(count(view, range)))
     }))
 }
 
-/// Counts the set bits of `range` in one of its parts, which begins at byte `offset` of the string.
-fn count(range: BitRange, offset: usize, part: &[u8]) -> usize {
-    let edge = |at: usize| (part[at] & range.mask(offset + at)).count_ones() as usize;
-    match part {
-        [] => 0,
-        [_] => edge(0),
-        [_, inner @ .., _] => edge(0) + kernels::count_ones(inner) + edge(part.len() - 1),
-    }
+/// Counts the set bits of `range`: those of the bytes that it touches, without the ones beyond its ends.
+fn count(view: &View<'_>, range: BitRange) -> usize {
+    let bytes = range.bytes();
+    let beyond = |at: usize| {
+        let byte = view.read_string(0, at..at + 1).first().copied().unwrap_or(0);
+        (byte & !range.mask(at)).count_ones() as usize
+    };
+    let mut rest = bytes.clone();
+    let ends = [rest.next(), rest.next_back()].into_iter().flatten();
+    view.count_ones(0, bytes, kernels::count_ones) - ends.map(beyond).sum::<usize>()
 }
 
 #[cfg(test)]

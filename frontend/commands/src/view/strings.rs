@@ -47,6 +47,15 @@ impl View<'_> {
         range.step_by(PART_BYTES).zip(bytes.chunks(PART_BYTES)).any(|(offset, part)| is_done(offset, part));
     }
 
+    /// Returns the number of set bits in a range of the string in key number `at`, as [`Rope::count_ones`] does. Check
+    /// the type with [`Self::string_len`] first.
+    pub(crate) fn count_ones(&self, at: usize, range: Range<usize>, count: fn(&[u8]) -> usize) -> usize {
+        match self.entry(at) {
+            Some(Entry { value: Value::Rope(rope), .. }) => rope.count_ones(range, count),
+            _ => count(&self.read_string(at, range)),
+        }
+    }
+
     /// Overwrites bytes from `offset` on. The string is created or filled up with zeros as needed.
     /// Check the type with [`Self::string_len`] first.
     pub fn write_string(&mut self, at: usize, offset: usize, bytes: &[u8]) {
