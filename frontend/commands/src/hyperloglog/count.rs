@@ -1,6 +1,7 @@
 //! The command PFCOUNT.
 
 use super::estimate::{REGISTERS, estimate};
+use super::sketch::Sketch;
 use crate::{
     Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Property, Reply,
     Syntax, Tips, View,
@@ -42,8 +43,8 @@ fn pfcount(args: Args) -> Result<Call, CommandError> {
 fn count_union(view: &View<'_>) -> Result<u64, CommandError> {
     let mut ranks = vec![0; REGISTERS];
     for at in view.places() {
-        if let Some(sketch) = super::sketch(view, at)? {
-            sketch.merge_into(&mut ranks)?;
+        if let Some(stored) = view.string(at)? {
+            Sketch::merge_stored(&stored, &mut ranks)?;
         }
     }
     Ok(estimate(&ranks))

@@ -37,25 +37,26 @@ fn pfmerge(args: Args) -> Result<Call, CommandError> {
     keys[0].access = Access::Update;
     Ok(Call::new(keys, |view| {
         view.notify_miss(0);
-        let merged = merge(view)?;
-        store(view, &merged);
+        let old = view.string(0)?;
+        let merged = merge(view, old.as_deref())?;
+        store(view, &old.unwrap_or_default(), &merged);
         view.notify(0, Event::string("pfadd"));
         Ok(Reply::OK)
     }))
 }
 
-/// Merges the sketches of all keys of the view, including the destination. The result is dense if any of them
-/// is.
-fn merge(view: &View<'_>) -> Result<Sketch, CommandError> {
+/// Merges the sketches of the view's further keys with the destination's, which is `old`. The result is dense if any
+/// of them is.
+fn merge(view: &View<'_>, old: Option<&[u8]>) -> Result<Sketch, CommandError> {
     let mut ranks = vec![0; REGISTERS];
+    let mut merged = old.map_or_else(|| Ok(Sketch::new()), Sketch::parse)?;
+    merged.merge_into(&mut ranks)?;
     let mut is_dense = false;
-    for at in view.places() {
-        if let Some(sketch) = super::sketch(view, at)? {
-            sketch.merge_into(&mut ranks)?;
-            is_dense |= sketch.encoding() == Encoding::Dense;
+    for at in view.places().skip(1) {
+        if let Some(stored) = view.string(at)? {
+            is_dense |= Sketch::merge_stored(&stored, &mut ranks)? == Encoding::Dense;
         }
     }
-    let mut merged = super::sketch(view, 0)?.unwrap_or_else(Sketch::new);
     if is_dense {
         merged.pack_densely();
     }
@@ -65,8 +66,8 @@ fn merge(view: &View<'_>) -> Result<Sketch, CommandError> {
 
 /// Stores the sketch in the first key. A dense one that changes little is edited in place, as by PFADD, so that
 /// the transaction log gets only the changes.
-fn store(view: &mut View<'_>, sketch: &Sketch) {
-    let (old, new) = (view.read_string(0, 0..usize::MAX), sketch.to_bytes());
+fn store(view: &mut View<'_>, old: &[u8], sketch: &Sketch) {
+    let new = sketch.to_bytes();
     if sketch.encoding() == Encoding::Dense && old.len() == new.len() {
         let pieces = old.chunks(PIECE_BYTES).zip(new.chunks(PIECE_BYTES)).enumerate();
         // The first piece is always written, because a merge that changes nothing still counts as a write.

@@ -74,6 +74,22 @@ pub(super) fn raise_in_place(
     Ok(Some(is_changed))
 }
 
+/// Splits a stored sketch into its encoding, its cached count and its registers.
+fn split(bytes: &[u8]) -> Result<(Encoding, u64, &[u8]), CommandError> {
+    let wrong = || CommandError::text("WRONGTYPE Key is not a valid HyperLogLog string value.");
+    let (header, registers) = bytes.split_at_checked(HEADER_BYTES).ok_or_else(wrong)?;
+    let encoding = match header[ENCODING_AT] {
+        0 if registers.len() == dense::BYTES => Encoding::Dense,
+        1 => Encoding::Sparse,
+        _ => return Err(wrong()),
+    };
+    let count = header[COUNT_AT..].try_into().map(u64::from_le_bytes).map_err(|_| wrong())?;
+    if !header.starts_with(MAGIC) {
+        return Err(wrong());
+    }
+    Ok((encoding, count, registers))
+}
+
 impl Sketch {
     /// Creates an empty sketch in the sparse encoding.
     pub(super) fn new() -> Self {
@@ -82,18 +98,20 @@ impl Sketch {
 
     /// Parses a sketch from a stored string. Returns `WRONGTYPE` if the string is not a HyperLogLog.
     pub(super) fn parse(bytes: &[u8]) -> Result<Self, CommandError> {
-        let wrong = || CommandError::text("WRONGTYPE Key is not a valid HyperLogLog string value.");
-        let (header, registers) = bytes.split_at_checked(HEADER_BYTES).ok_or_else(wrong)?;
-        let encoding = match header[ENCODING_AT] {
-            0 if registers.len() == dense::BYTES => Encoding::Dense,
-            1 => Encoding::Sparse,
-            _ => return Err(wrong()),
-        };
-        let count = header[COUNT_AT..].try_into().map(u64::from_le_bytes).map_err(|_| wrong())?;
-        if !header.starts_with(MAGIC) {
-            return Err(wrong());
-        }
+        let (encoding, count, registers) = split(bytes)?;
         Ok(Self { encoding, count, registers: registers.to_vec() })
+    }
+
+    /// Does what [`Self::parse`] and [`Self::merge_into`] do, but copies no dense registers. Returns the encoding.
+    pub(super) fn merge_stored(bytes: &[u8], ranks: &mut [u8]) -> Result<Encoding, CommandError> {
+        let (encoding, _, registers) = split(bytes)?;
+        if encoding == Encoding::Sparse {
+            Self::parse(bytes)?.merge_into(ranks)?;
+        } else {
+            pages::spend(PASS_WORK);
+            kernels::merge(registers, ranks);
+        }
+        Ok(encoding)
     }
 
     pub(super) fn to_bytes(&self) -> Bytes {
