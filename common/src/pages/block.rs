@@ -75,6 +75,13 @@ impl Item {
         self.block.slice_ref(part)
     }
 
+    /// Returns the last `len` bytes of the key. Unlike [`Self::share`], it changes no reference count.
+    pub(crate) fn into_end_of_key(mut self, len: usize) -> Bytes {
+        self.block.truncate(self.key.end);
+        self.block.advance(self.key.end - len);
+        self.block
+    }
+
     pub(crate) fn into_data(mut self) -> Bytes {
         self.block.truncate(self.data.end);
         self.block.advance(self.data.start);

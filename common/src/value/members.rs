@@ -55,6 +55,12 @@ pub(super) fn name_of(item: &Item) -> Bytes {
     item.share(split_number(item.key()).1)
 }
 
+/// Like [`name_of`], but quicker, for a record that is not needed any more.
+pub(super) fn into_name(item: Item) -> Bytes {
+    let len = split_number(item.key()).1.len();
+    item.into_end_of_key(len)
+}
+
 impl<const LISTED: usize> Members<LISTED> {
     pub(super) fn from_root(header: &[u8], tree: Tree) -> Result<Self, Damaged> {
         let [is_sorted @ (0 | 1)] = header else { return Err(Damaged) };

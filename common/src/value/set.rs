@@ -6,7 +6,7 @@ use bytes::Bytes;
 use smallvec::smallvec;
 
 use super::elements::{Buffer, Trees, Visitor};
-use super::members::{LISTED_MAX, Members, Scan, name_of, stay_listed};
+use super::members::{LISTED_MAX, Members, Scan, into_name, name_of, stay_listed};
 use super::{Collection, Damaged, Edits};
 use crate::encoding::Record;
 use crate::pages::Tree;
@@ -59,7 +59,7 @@ impl Set {
     }
 
     fn names(&self) -> impl Iterator<Item = Bytes> {
-        self.members.tree.iter().map(|item| name_of(&item))
+        self.members.tree.iter().map(into_name)
     }
 
     /// A page of members and the next cursor, as SSCAN returns them.

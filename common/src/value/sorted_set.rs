@@ -10,7 +10,7 @@ use bytes::Bytes;
 use smallvec::smallvec;
 
 use super::elements::{Buffer, Trees, Visitor, numbered, split_number};
-use super::members::{Members, Scan, name_of};
+use super::members::{Members, Scan, into_name, name_of};
 use super::{Collection, Damaged, Edits, Touched};
 use crate::encoding::Record;
 use crate::pages::{Item, Tree, intact};
@@ -211,7 +211,7 @@ impl SortedSet {
             let removed = split_number(first)..=split_number(last);
             self.scores.retain(|name, data| !removed.contains(&(intact(decode(data)).ordinal(), name)));
         } else {
-            self.scores.prefetch(self.ranks.range(ranks.clone()).map(|item| name_of(&item)));
+            self.scores.prefetch(self.ranks.range(ranks.clone()).map(into_name));
             for item in self.ranks.range(ranks.clone()) {
                 self.scores.remove(split_number(item.key()).1);
             }
@@ -249,7 +249,8 @@ impl FromIterator<(Bytes, Score)> for SortedSet {
 
 /// Decodes a member's name and score from its record in the tree `ranks`.
 fn ranked(item: Item) -> (Bytes, Score) {
-    (name_of(&item), Score::from_ordinal(split_number(item.key()).0))
+    let score = Score::from_ordinal(split_number(item.key()).0);
+    (into_name(item), score)
 }
 
 /// Decodes a member's score from its record in `scores`.

@@ -48,7 +48,32 @@ pub(crate) fn intersection<T: Copy + Default>(
 
 /// Counts the members that all sources have, up to `limit`. The first source should be the smallest.
 pub(crate) fn count_intersection(sources: &[Source<'_>], limit: usize) -> usize {
-    intersection(sources, limit, |(), _, _| ()).take(limit).count()
+    let whole = sources.first().filter(|first| first.len() <= limit).and_then(copy_names);
+    let Some((names, lens)) = whole else {
+        return intersection(sources, limit, |(), _, _| ()).take(limit).count();
+    };
+    let mut rest = &names[..];
+    let batch = Vec::from_iter(lens.into_iter().filter_map(|len| Some((rest.split_off(..len)?, 0.0))));
+    let (mut candidates, mut found) = (Candidates::new(&batch), vec![0; batch.len()]);
+    for (nth, source) in sources[1..].iter().enumerate() {
+        candidates.find_in(source, |at, _| found[at] += 1);
+        candidates.left.retain(|at| found[*at] > nth);
+    }
+    candidates.left.len()
+}
+
+/// Returns the names of a source one after the other, and their lengths, if they fit into one batch. Copying them is
+/// quicker than sharing each, but loses their order.
+fn copy_names(source: &Source<'_>) -> Option<(Vec<u8>, Vec<usize>)> {
+    let room = BATCH_BYTES.checked_sub(source.len().saturating_mul(CANDIDATE_BYTES))?;
+    let (mut names, mut lens) = (Vec::new(), Vec::with_capacity(source.len()));
+    source.for_each(|name, _| {
+        if names.len() + name.len() <= room {
+            names.extend_from_slice(name);
+            lens.push(name.len());
+        }
+    });
+    (lens.len() == source.len()).then_some((names, lens))
 }
 
 /// Iterates over the members of the first source that no other has, in its order and with its scores.
@@ -100,23 +125,23 @@ fn batches(sources: &[Source<'_>], mut len: usize, bytes_max: usize) -> impl Ite
 }
 
 /// The members of a batch that may still belong to the result.
-struct Candidates<'a> {
-    batch: &'a Batch,
+struct Candidates<'a, Name> {
+    batch: &'a [(Name, f64)],
     /// Their positions in the batch. The list only shrinks.
     left: Vec<usize>,
     /// The positions by name of those that were left at the first walk.
     table: Option<HashMap<&'a [u8], usize>>,
 }
 
-impl<'a> Candidates<'a> {
-    fn new(batch: &'a Batch) -> Self {
+impl<'a, Name: AsRef<[u8]>> Candidates<'a, Name> {
+    fn new(batch: &'a [(Name, f64)]) -> Self {
         Self { batch, left: (0..batch.len()).collect(), table: None }
     }
 
     /// Calls `found` with the position of each candidate that `source` has, and its score there. It may also
     /// be called for members of the batch that are no longer candidates.
     fn find_in(&mut self, source: &Source<'_>, mut found: impl FnMut(usize, f64)) {
-        let names = self.left.iter().map(|at| (&self.batch[*at].0[..], *at));
+        let names = self.left.iter().map(|at| (self.batch[*at].0.as_ref(), *at));
         if source.len() > self.left.len() * SEARCH_COST {
             for (name, at) in names {
                 if let Some(score) = source.score(name) {
