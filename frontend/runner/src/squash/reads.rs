@@ -13,6 +13,9 @@ use crate::{Pending, read};
 
 const EAGER_BYTES_MAX: usize = 16 * 1024;
 
+/// The length up to which the time of reading a value is not measured.
+const SHORT_BYTES_MAX: usize = 128;
+
 /// Runs the reads at the start of the group, removes them from it, and queues their replies. It stops at the
 /// first key that is not in memory, or once the reads have taken long.
 pub(crate) fn take_from_memory(Group { coordinator, calls, replies, .. }: &mut Group) {
@@ -31,8 +34,10 @@ pub(crate) fn take_from_memory(Group { coordinator, calls, replies, .. }: &mut G
             ran.push((key, ballot, reply));
             continue;
         }
+        // A read of a short value is too quick to be worth a look at the clock.
+        let is_short = row.as_ref().is_none_or(|row| row.content.data_len() <= SHORT_BYTES_MAX);
         let reply = read::proceed(coordinator, call, row, now);
-        let is_quick = matches!(reply, Pending::Ready(_)) && Instant::now() <= until;
+        let is_quick = matches!(reply, Pending::Ready(_)) && (is_short || Instant::now() <= until);
         ran.push((key, ballot, reply));
         if !is_quick {
             break;
