@@ -58,7 +58,7 @@ macro_rules! jobs {
 
 jobs! {
     // The columns are the name, the class, the weight, the floor and the purpose.
-    BulkCommands = "bulk-commands", Bulk, 2.0, 1.5, "Runs long pipelines and large commands.";
+    BulkCommands = "bulk-commands", Bulk, 2.0, 1.25, "Runs long pipelines and large commands.";
     LargeValues = "large-values", Bulk, 1.0, 1.0, "Moves the pieces of large strings.";
     Backup = "backup", Bulk, 1.0, 1.0, "Reads all keys for a backup, an export or a new follower.";
     SiteCopy = "site-copy", Bulk, 1.0, 0.5, "Copies all keys to a second site.";

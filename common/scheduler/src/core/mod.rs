@@ -14,7 +14,7 @@ use std::time::Duration;
 pub use self::backlog::Backlog;
 use self::backlog::Backlogs;
 pub(crate) use self::share::Answers;
-use self::share::Share;
+use self::share::{Remainder, Share};
 use self::steps::Steps;
 use crate::job::Job;
 
@@ -54,6 +54,16 @@ struct Account {
     waited_at: Option<Duration>,
 }
 
+impl Account {
+    fn has_waited(&self, now: Duration) -> bool {
+        self.waited_at.is_some_and(|at| now < at + WAIT_SHOWN_FOR)
+    }
+
+    fn is_at_work(&self, now: Duration) -> bool {
+        self.has_waited(now) || !self.steps.is_idle(now)
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Core {
     pub(crate) share: Share,
@@ -63,8 +73,14 @@ pub(crate) struct Core {
 
 impl Core {
     pub(crate) fn end_interval(&mut self, answers: Answers, now: Duration) {
-        let is_overruled = self.accounts.iter().any(|it| it.backlogs.urgency(now) >= NOTICEABLE_URGENCY);
-        self.share.end_interval(answers, is_overruled, now);
+        let remainder = |(job, account): (Job, &Account)| match account.backlogs.urgency(now) {
+            NOTICEABLE_URGENCY.. => Remainder::Urgent,
+            _ if job.floor() >= 1.0 && account.is_at_work(now) => Remainder::Steady,
+            _ => Remainder::Negligible,
+        };
+        let remainder =
+            Job::ALL.into_iter().zip(&self.accounts).map(remainder).fold(Remainder::Negligible, Ord::max);
+        self.share.end_interval(answers, remainder, now);
     }
 
     /// Returns the job's window, which is above zero, or `None` if nothing limits the job.
@@ -119,9 +135,8 @@ impl Core {
 
     /// Returns the job's state, if it has work or is paused.
     pub(crate) fn state(&self, job: Job, now: Duration) -> Option<JobState> {
-        let Account { steps, backlogs, paused_until, waited_at } = &self.accounts[job as usize];
-        let has_waited = waited_at.is_some_and(|at| now < at + WAIT_SHOWN_FOR);
-        let is_active = has_waited || !steps.is_idle(now) || backlogs.current(now).any(|it| it.left > 0);
+        let account @ Account { backlogs, paused_until, .. } = &self.accounts[job as usize];
+        let is_active = account.is_at_work(now) || backlogs.current(now).any(|it| it.left > 0);
         let obstacle = match self.is_paused(job, now) {
             true => Some("the end of its pause"),
             false => backlogs.current(now).find_map(|backlog| backlog.obstacle),
@@ -132,7 +147,7 @@ impl Core {
             is_active,
             progress: backlogs.progress().filter(|_| is_active),
             time_left: backlogs.time_left(now).filter(|_| is_active && obstacle.is_none()),
-            waits_for: obstacle.or(has_waited.then_some("clients")),
+            waits_for: obstacle.or(account.has_waited(now).then_some("clients")),
             is_urgent: self.window(job, now) > usual_window,
             paused_for: (now < *paused_until).then(|| *paused_until - now),
         })

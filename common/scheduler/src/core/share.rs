@@ -7,7 +7,9 @@ use std::time::Duration;
 use super::{INTERVAL, WINDOW_MAX};
 
 /// The lowest target for the delay of an interactive command.
-const TARGET_MIN: Duration = Duration::from_millis(20);
+const TARGET_MIN: Duration = Duration::from_millis(14);
+/// The target up to which round trips are quick enough for steps of their usual time.
+const TARGET_OF_USUAL_STEPS: Duration = Duration::from_millis(20);
 const TARGET_MAX: Duration = Duration::from_millis(250);
 /// An interval is late if more than one in this many of its commands miss the target.
 const LATE_ONE_IN: u64 = 20;
@@ -20,9 +22,11 @@ const SHARE_AT_REST: f64 = 1.0;
 const SHRINKING: f64 = 0.75;
 const GROWTH: f64 = 1.08;
 
-/// The number of late intervals at the smallest share after which the target rises. Such delay is not the jobs' doing,
-/// but comes from distance, slow disks or the clients' own load.
-const PATIENCE: u32 = 10;
+/// The weight of a late interval at the smallest share whose delay is not the jobs' doing, but comes from distance, slow
+/// disks or the clients' own load. An interval that leaves this in doubt has the weight one.
+const CLEAR_EVIDENCE: u32 = 100;
+/// The weight of such intervals at which the target rises.
+const PATIENCE: u32 = 10 * CLEAR_EVIDENCE;
 const TARGET_RISE: f64 = 1.5;
 /// The target's factor after each interval that is not late. It halves a raised target in about a minute.
 const TARGET_DECAY: f64 = 0.999;
@@ -39,6 +43,16 @@ pub(crate) struct Answers {
     pub(crate) slow: u64,
 }
 
+/// The work that goes on at the smallest share. It decides whether late commands show the cluster's own delay.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Remainder {
+    Negligible,
+    /// Some job always has a step under way. That can make some commands late, but not most of them.
+    Steady,
+    /// An urgent job may make any number of commands late.
+    Urgent,
+}
+
 pub(crate) struct Share {
     /// Between [`SHARE_MIN`] and [`WINDOW_MAX`].
     value: f64,
@@ -48,7 +62,7 @@ pub(crate) struct Share {
     set_at: Option<Duration>,
     /// Whether a job could have used a larger share since it was last set.
     is_wanted: bool,
-    /// The late intervals at the smallest share since it was last at rest. Below [`PATIENCE`].
+    /// The weight of the late intervals at the smallest share since it was last at rest. Below [`PATIENCE`].
     futile: u32,
     /// Whether the last commands were few and on time. An interval without answers then means that none was asked for,
     /// and not that all are stuck.
@@ -79,9 +93,9 @@ impl Share {
         self.target
     }
 
-    /// The factor by which the target has risen, because all round trips are slow.
+    /// The factor by which steps may take longer, because all round trips are slow.
     pub(crate) fn slack(&self) -> f64 {
-        self.target.div_duration_f64(TARGET_MIN)
+        self.target.div_duration_f64(TARGET_OF_USUAL_STEPS).max(1.0)
     }
 
     /// Notes that some work could use a larger share.
@@ -89,12 +103,11 @@ impl Share {
         self.is_wanted = true;
     }
 
-    /// Adjusts the share and the target. `is_overruled` says that an urgent job runs whatever the share is, so that late
-    /// commands do not show what the cluster's own delay is.
+    /// Adjusts the share and the target.
     pub(super) fn end_interval(
         &mut self,
         Answers { all, late, slow }: Answers,
-        is_overruled: bool,
+        remainder: Remainder,
         now: Duration,
     ) {
         if all > 0 {
@@ -105,8 +118,13 @@ impl Share {
         let (value, is_wanted) = (self.value, std::mem::take(&mut self.is_wanted));
         if late * LATE_ONE_IN > all {
             self.value = SHARE_MIN.max(value * SHRINKING);
-            self.futile += u32::from(self.value == SHARE_MIN && !is_overruled);
-            if self.futile == PATIENCE {
+            self.futile += match remainder {
+                _ if self.value > SHARE_MIN => 0,
+                Remainder::Urgent => 0,
+                Remainder::Steady if late * 2 <= all => 1,
+                Remainder::Steady | Remainder::Negligible => CLEAR_EVIDENCE,
+            };
+            if self.futile >= PATIENCE {
                 (self.target, self.futile) = (TARGET_MAX.min(self.target.mul_f64(TARGET_RISE)), 0);
             }
             return;
@@ -115,7 +133,7 @@ impl Share {
         self.value = goal.clamp(value / GROWTH, value * GROWTH);
         let decay = match slow * LATE_ONE_IN < all {
             true => TARGET_FALL,
-            false if is_overruled => 1.0,
+            false if remainder > Remainder::Negligible => 1.0,
             false => TARGET_DECAY,
         };
         self.target = TARGET_MIN.max(self.target.mul_f64(decay));

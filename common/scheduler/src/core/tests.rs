@@ -52,8 +52,8 @@ fn core_with_share(share: f64) -> Core {
 #[test]
 fn jobs_take_what_the_clients_leave_however_many_they_are() {
     for jobs in [&[Job::Copy][..], &[Job::Copy, Job::Backup, Job::Expiry]] {
-        let outcome = simulate(jobs, 0.0, |steps, _| 2 * MS + steps * 3 * MS);
-        assert!(outcome.p99 <= 30 * MS, "{:?}", outcome.p99);
+        let outcome = simulate(jobs, 0.0, |steps, _| 2 * MS + steps * 2 * MS);
+        assert!(outcome.p99 <= 20 * MS, "{:?}", outcome.p99);
         assert!(outcome.windows.iter().sum::<f64>() >= 4.0, "{:?}", outcome.windows);
     }
 }
@@ -92,14 +92,35 @@ fn delay_that_an_urgent_job_causes_does_not_let_it_take_still_more() {
 }
 
 #[test]
+fn beside_a_backup_the_target_rises_soon_only_if_most_commands_are_late() {
+    let cases = [
+        (Job::Backup, 30, 900, false),
+        (Job::Backup, 30, 1100, true),
+        (Job::Backup, 60, 20, true),
+        (Job::Scrub, 30, 20, true),
+    ];
+    for (job, late, intervals, rises) in cases {
+        let mut core = Core::default();
+        let usual = core.share.target();
+        for now in (0..intervals).map(|nth| nth * INTERVAL) {
+            core.note_wait(job, now);
+            core.end_interval(Answers { all: 100, late, slow: 100 }, now);
+        }
+        assert_eq!(core.share.target() > usual, rises, "{job:?} with {late} late commands");
+    }
+}
+
+#[test]
 fn the_target_is_back_within_seconds_after_an_outage() {
     let mut share = Share::default();
     let usual = share.target();
-    (0..600)
-        .for_each(|nth| share.end_interval(Answers { all: 50, late: 50, slow: 50 }, false, nth * INTERVAL));
+    (0..600).for_each(|nth| {
+        share.end_interval(Answers { all: 50, late: 50, slow: 50 }, Remainder::Negligible, nth * INTERVAL)
+    });
     assert!(share.target() > usual);
-    (600..630)
-        .for_each(|nth| share.end_interval(Answers { all: 50, late: 0, slow: 0 }, false, nth * INTERVAL));
+    (600..630).for_each(|nth| {
+        share.end_interval(Answers { all: 50, late: 0, slow: 0 }, Remainder::Negligible, nth * INTERVAL)
+    });
     assert_eq!(share.target(), usual);
 }
 
@@ -111,7 +132,7 @@ fn the_share_grows_between_rare_commands_but_not_while_many_are_stuck() {
             share.want_more();
             share.end_interval(
                 Answers { all: if nth % 30 == 0 { all } else { 0 }, ..Answers::default() },
-                false,
+                Remainder::Negligible,
                 nth * INTERVAL,
             );
         }

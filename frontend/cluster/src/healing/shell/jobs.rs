@@ -8,9 +8,9 @@ use tercet_scheduler::{Backlog, Job};
 
 use crate::{Cluster, repair};
 
-/// The urgency of copies and repairs while one more failure could cost a quorum. They then always have one or two steps
-/// under way, whatever the clients' delay.
-const MISSING_REPLICA_URGENCY: f64 = 0.3;
+/// The urgency of copies and repairs while one more failure could cost a quorum. They then always have a step under
+/// way, whatever the clients' delay.
+const MISSING_REPLICA_URGENCY: f64 = 0.2;
 /// The urgency of a comparison or a scrub for whose partition other work waits. It then runs about as fast as that would.
 const IN_THE_WAY_URGENCY: f64 = 0.5;
 
