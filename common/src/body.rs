@@ -5,8 +5,8 @@
 //! never delay small ones, row operations cost the same for any size, and a new expiry or a repair
 //! does not move the bytes.
 //!
-//! A body never changes. One that no row names any more is deleted after a while. See
-//! `docs/protocol/large-values.md#large-values`.
+//! A body never changes. One that no row names any more is deleted after a while. The body of a value that is still
+//! in the transaction log is named by its [`Holder`]. See `docs/protocol/large-values.md#large-values`.
 //!
 //! Data of format 2 has large collections as append-only logs, whose bodies share a file. They are
 //! read and copied, but nothing is appended to them:
@@ -18,7 +18,7 @@
 //!                    └────────────────────────── c ──────────────────────────┘   what the row names
 //! ```
 
-use crate::{Ballot, Incarnation};
+use crate::{Ballot, Database, Incarnation, Key, KeyHash, RowId, pages};
 
 /// The maximum length, in bytes, of a value that is sent and stored inside its row. A longer value becomes a body.
 pub const INLINE_BYTES_MAX: usize = 1024 * 1024;
@@ -120,9 +120,77 @@ impl Body {
     }
 }
 
+/// The hidden row that keeps a body alive while only the transaction log has the value.
+///
+/// It lies in the partition of the value's key, and its body counts as one of that key's. So the key's own row can
+/// later name the same pieces, and the bytes are written once. Its name is part of the stored format:
+///
+/// ```text
+/// {a hash tag of the partition}body.KEY-HASH.INCARNATION.SEQ      all in hexadecimal
+/// ```
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Holder {
+    /// The row of the key that the value belongs to.
+    pub owner: RowId,
+    pub body: BodyId,
+}
+
+impl Holder {
+    /// Returns `None` unless `key` is the name of a holder.
+    pub fn parse(key: &Key) -> Option<Self> {
+        if key.database() != Database::LOG_PARTS {
+            return None;
+        }
+        let mut numbers = str::from_utf8(key.as_bytes()).ok()?.split_once("}body.")?.1.split('.');
+        let mut number = || u128::from_str_radix(numbers.next()?, 16).ok();
+        let owner = RowId { partition: key.partition(), hash: KeyHash(number()?.to_be_bytes()) };
+        let incarnation = Incarnation(number()?.try_into().ok()?);
+        Some(Self { owner, body: BodyId { incarnation, seq: number()?.try_into().ok()? } })
+    }
+
+    pub fn key(self) -> Key {
+        let (hash, BodyId { incarnation, seq }) = (u128::from_be_bytes(self.owner.hash.0), self.body);
+        let name = format!("body.{hash:032x}.{:x}.{seq:x}", incarnation.0);
+        let name = [pages::hash_tag(self.owner.partition), name.as_bytes()].concat();
+        Key::new(Database::LOG_PARTS, name).expect("a short name")
+    }
+}
+
+/// Returns the row under which the bodies that `key` names are stored: its own, unless it is a [`Holder`].
+pub fn owner_of(key: &Key) -> RowId {
+    Holder::parse(key).map_or_else(|| RowId::of(key), |holder| holder.owner)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::PartitionId;
+
+    #[test]
+    fn a_holder_lies_beside_its_key_and_keeps_its_stored_name() {
+        let body = BodyId::new(Incarnation(0x71), 2);
+        for partition in PartitionId::all() {
+            let holder = Holder { owner: RowId { partition, hash: KeyHash([1; 16]) }, body };
+            assert_eq!(Holder::parse(&holder.key()), Some(holder));
+            assert_eq!(owner_of(&holder.key()), holder.owner);
+            assert!(
+                holder
+                    .key()
+                    .as_bytes()
+                    .ends_with(b"}body.01010101010101010101010101010101.71.4000000000000002")
+            );
+        }
+    }
+
+    #[test]
+    fn every_other_key_owns_its_bodies() {
+        let name = |database, name: &'static str| Key::new(database, name).unwrap();
+        let parts = ["{t10790}71.2", "{1}body.1.2", "{1}body.1.2.x", "{1}body.1.10000000000000000.3"];
+        let parts = parts.map(|part| name(Database::LOG_PARTS, part));
+        for key in parts.into_iter().chain([name(Database::ZERO, "{1}body.1.2.3")]) {
+            assert_eq!(owner_of(&key), RowId::of(&key));
+        }
+    }
 
     #[test]
     fn pieces_cover_a_body_once() {

@@ -55,8 +55,9 @@ impl Database {
     pub const SCRIPTS: Self = Self(Self::CLIENTS_MAX + 1);
     /// The internal database of data that all frontends must agree on, such as users.
     pub const SHARED: Self = Self(Self::CLIENTS_MAX + 2);
-    /// The internal database of values that are too large for the transaction log.
-    pub const OVERFLOW_ROWS: Self = Self(Self::CLIENTS_MAX + 3);
+    /// The internal database of the rows that the log's batches name: the parts of large transactions, and the
+    /// [holders](crate::body::Holder) of large values.
+    pub const LOG_PARTS: Self = Self(Self::CLIENTS_MAX + 3);
     /// The internal database of the pages of large values.
     pub const PAGES: Self = Self(Self::CLIENTS_MAX + 4);
     /// The internal database that holds the `Content-Type` of values that were stored over REST.
@@ -361,7 +362,7 @@ mod tests {
             Database::TRANSACTIONS,
             Database::SCRIPTS,
             Database::SHARED,
-            Database::OVERFLOW_ROWS,
+            Database::LOG_PARTS,
             Database::MEDIA_TYPES,
         ];
         assert_eq!(hidden.map(Database::get), [16_384, 16_385, 16_386, 16_387, 16_392]);

@@ -23,6 +23,8 @@ pub const KNOWS_LARGE_COUNTS: u32 = 10;
 /// The feature level of a worker whose release can read the spool's thin frames. Workers never look into frames, but
 /// they are upgraded after all frontends, and that ends the time for a rollback.
 pub const KNOWS_THIN_FRAMES: u32 = 11;
+/// The feature level of a worker that keeps a body for its [holder](crate::body::Holder).
+pub const KNOWS_HOLDERS: u32 = 12;
 
 /// The most keys that a count can leave out. A transaction log of the usual size names fewer.
 pub const COUNT_EXCEPTIONS_MAX: usize = 1024 * 1024;

@@ -55,8 +55,8 @@ Register head;
 #define APPLYING(marker)          ((marker) >> 4 & 15)
 Register marker;
 
-/* Any whole value may lie in an overflow row. Those of these writes may be gone although the log names them. */
-byte deleted_overflow_rows;
+/* Any whole value may lie with a holder. Those of these writes may be gone although the log names them. */
+byte deleted_holders;
 
 /* ---- The frontend's memory ---- */
 
@@ -245,8 +245,8 @@ inline replay() {
     if
     :: nth != 0 -> value = result[nth]
     :: nth == 0 -> read_base()
-    :: HAS(deleted_overflow_rows, nth) ->
-        printf("the overflow row of write %d is gone\n", nth);
+    :: HAS(deleted_holders, nth) ->
+        printf("the holder of write %d is gone\n", nth);
         read_base();
         found = (broken == lost_attachment_as_whole -> 0 : found)
     fi;
@@ -291,7 +291,7 @@ inline end_checkpoint() {
     printf("segment %d is trimmed\n", OPEN_SEGMENT - 1);
     choose(head, TRIMMED_HEAD);
     checkpoint = Idle;
-    deleted_overflow_rows = deleted_overflow_rows | named_twice;
+    deleted_holders = deleted_holders | named_twice;
     named_twice = 0;
     named_in = (named_in < OPEN_SEGMENT -> NONE : named_in);
     if
@@ -386,7 +386,7 @@ inline read_marker() {
 inline put_without_edits() {
     find_whole();
     if
-    :: nth != 0 && !HAS(deleted_overflow_rows, nth) ->
+    :: nth != 0 && !HAS(deleted_holders, nth) ->
         printf("write %d is replayed without its edits\n", nth); put(result[nth])
     :: else
     fi

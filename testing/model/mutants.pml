@@ -8,7 +8,7 @@
 #define exit_marker_ignored       6   /* void steps are replayed */
 #define log_not_replayed          7   /* recovery drops the steps */
 #define log_unsealed              8   /* batches of earlier tenures count behind the seal */
-#define lost_attachment_as_whole  9   /* a deleted overflow row overrules the ballot of an exit marker */
+#define lost_attachment_as_whole  9   /* a deleted holder overrules the ballot of an exit marker */
 #define read_past_pin            10   /* a key that the log names is read from its replicas */
 #define read_uncommitted         11   /* a read shows a write that is not durable */
 #define recovered_as_sealed      12   /* a recovered key whose steps are void is not put again */

@@ -13,7 +13,7 @@ use futures_util::{Stream, stream};
 use tercet_common::Epoch;
 use tercet_common::Secret;
 use tercet_common::backoff::BackoffPolicy;
-use tercet_common::message::KNOWS_THIN_FRAMES;
+use tercet_common::message::KNOWS_HOLDERS;
 use tercet_common::metrics::{DAMAGE_FOUND, DAMAGED_PARTITIONS};
 use tercet_common::symptom::WithCauses;
 use tercet_proto::convert::partition_from_wire;
@@ -170,7 +170,7 @@ pub(crate) async fn probe(
 }
 
 /// The features that this worker understands: see `HeartbeatRequest.features`.
-const FEATURES: u32 = KNOWS_THIN_FRAMES;
+const FEATURES: u32 = KNOWS_HOLDERS;
 
 /// The part of a beat that never changes.
 pub(crate) fn first_beat(config: &Config, address: String) -> v1::HeartbeatRequest {

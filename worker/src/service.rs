@@ -334,7 +334,7 @@ impl Receiver {
                     }
                     match request.bodies().is_empty() {
                         true => arrivals.push(arrival(id, request)),
-                        false => self.take_naming(id, arrived_us, request),
+                        false => self.take_naming(id, arrived_us, batch.upkeep, request),
                     }
                 }
                 (id, Err(error)) => {
@@ -351,10 +351,10 @@ impl Receiver {
 
     /// Submits a request that refers to bodies, after checking that they are present. Later
     /// requests may overtake it.
-    fn take_naming(&self, id: u64, arrived_us: u64, request: ReplicaRequest) {
+    fn take_naming(&self, id: u64, arrived_us: u64, is_upkeep: bool, request: ReplicaRequest) {
         let (engine, replies, caller) = (self.engine.clone(), self.replies.clone(), self.caller);
         tokio::spawn(async move {
-            let arrival = |request| Arrival::new(caller, id, arrived_us, request);
+            let arrival = |request| Arrival::new(caller, id, arrived_us, request).with_upkeep(is_upkeep);
             let copied = request.bodies().into_iter().filter(|_| request.copies());
             let largest = copied.map(|(key, body)| (body.len, key.partition())).max();
             let lacks_room = |(bytes, partition)| engine.check_room(partition, bytes) == Err(Refusal::NoRoom);

@@ -36,6 +36,7 @@ mod writer;
 pub(crate) use self::block::Item;
 pub(crate) use self::format::{is_root, parse_root};
 pub use self::garbage::Sweep;
+pub(crate) use self::name::hash_tag;
 pub use self::name::{PageName, owner_of};
 pub use self::pager::{MemorySource, Pager, SUSPECTS_MAX, Source};
 pub use self::run::{Interrupt, blocking, blocking_within, catch_damage, inline, spend};

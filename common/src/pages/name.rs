@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 
 use crate::encoding::{Damaged, put_number, put_part, take_number, take_part};
-use crate::{Database, Incarnation, Key, KeyHash, PARTITIONS, RowId};
+use crate::{Database, Incarnation, Key, KeyHash, PARTITIONS, PartitionId, RowId};
 
 const TAG_BYTES: usize = 6;
 
@@ -29,6 +29,11 @@ static TAGS: LazyLock<Vec<Bytes>> = LazyLock::new(|| {
     }
     tags
 });
+
+/// Returns a hash tag, with its braces, that places a hidden key in this partition.
+pub(crate) fn hash_tag(partition: PartitionId) -> &'static [u8] {
+    &TAGS[partition.index()]
+}
 
 /// Identifies a page among those of its key. An id is never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -59,7 +64,7 @@ impl PageName {
 
     pub fn key(&self) -> Key {
         let (incarnation, number) = (self.id.incarnation.0.to_be_bytes(), self.id.number.to_be_bytes());
-        let name = [&TAGS[self.owner.partition.index()][..], &self.owner.hash.0, &incarnation, &number];
+        let name = [hash_tag(self.owner.partition), &self.owner.hash.0, &incarnation, &number];
         Key::new(Database::PAGES, name.concat()).expect("a short name")
     }
 }

@@ -80,7 +80,7 @@ fn is_named_like(key: &Key, model: impl FnOnce(Names) -> Key) -> bool {
 }
 
 pub(super) fn is_part_of_log(key: &Key) -> bool {
-    key.database() == Database::OVERFLOW_ROWS || is_named_like(key, Names::head)
+    key.database() == Database::LOG_PARTS || is_named_like(key, Names::head)
 }
 
 /// Whether a recovery drops this key: it belongs to the archive's spool, or to the log of a shard that `config` does
@@ -279,7 +279,7 @@ impl<'a> Log<'a> {
         Ok((batches, taken_as_deleted))
     }
 
-    /// The records of a batch with those of its overflow rows. `None` if one of these is lost.
+    /// The records of a batch with those of its parts. `None` if one of these is lost.
     async fn with_parts(&mut self, batch: &Stored) -> anyhow::Result<Option<Vec<Record>>> {
         let mut records = Vec::new();
         for record in &batch.records {
@@ -400,7 +400,7 @@ impl<'a> Log<'a> {
     }
 
     /// Returns the value that a key's steps make of its `stored` content, as it is saved if they are dropped for this
-    /// `doubt`. Returns `None` if they rest on an overflow row that is lost.
+    /// `doubt`. Returns `None` if they rest on a holder that is lost.
     async fn result(
         &self,
         doubt: Doubt,
@@ -413,9 +413,8 @@ impl<'a> Log<'a> {
         for (_, redo) in steps {
             match (redo, &mut result) {
                 (Redo::Put(content), _) => result = Some(whole(content.clone())),
-                (Redo::Overflow { name, expires_at, .. }, _) => {
-                    result =
-                        self.overflow_row(name).await?.map(|content| whole(content.expiring(*expires_at)));
+                (Redo::Apart { name, expires_at, .. }, _) => {
+                    result = self.named_row(name).await?.map(|content| whole(content.expiring(*expires_at)));
                 }
                 (Redo::Edit { edits, expires_at }, Some(result)) => {
                     result.content = result.content.expiring(*expires_at);
@@ -427,7 +426,7 @@ impl<'a> Log<'a> {
         Ok(result)
     }
 
-    async fn overflow_row(&self, name: &Key) -> anyhow::Result<Option<Content>> {
+    async fn named_row(&self, name: &Key) -> anyhow::Result<Option<Content>> {
         let row = self.version(name).await?.readable();
         let Some(row) = row.filter(|row| row.content != Content::Tombstone) else { return Ok(None) };
         Ok(values::bytes(&self.survivors.disks, &row.key, &row.content)

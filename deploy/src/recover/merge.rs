@@ -218,8 +218,7 @@ impl Survivors {
 
     /// The stage at which a row may be stored, if that evicts no other.
     fn stage_of(&self, row: &Row) -> Stage {
-        if !self.is_copied(row)
-            || [Database::TRANSACTIONS, Database::OVERFLOW_ROWS].contains(&row.key.database())
+        if !self.is_copied(row) || [Database::TRANSACTIONS, Database::LOG_PARTS].contains(&row.key.database())
         {
             Stage::Sealed
         } else if row.content.root().is_some() {

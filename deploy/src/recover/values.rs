@@ -9,7 +9,7 @@ use tercet_common::damage::PieceCopies;
 use tercet_common::pages::{self, Pager, Source};
 use tercet_common::value::Open;
 use tercet_common::{Body, Content, Incarnation, Key, Piece, Row, Value};
-use tercet_worker::store::PieceOf;
+use tercet_worker::store::{PieceOf, body_place};
 use tokio::runtime::Handle;
 
 use super::disk::Disk;
@@ -20,7 +20,7 @@ use super::versions::Copies;
 const PAGE_CACHE_BYTES: usize = 8 * 1024 * 1024;
 
 fn pieces(key: &Key, body: Body) -> impl Iterator<Item = PieceOf> {
-    let place = (key.partition(), key.hash());
+    let place = body_place(key);
     (0..body.pieces()).map(move |nth| PieceOf { place, body, nth })
 }
 

@@ -84,11 +84,11 @@ pub(super) fn is_client_key(row: &Row) -> bool {
 
 /// Whether a key stays if its deletion is in doubt. That holds for the cluster's own data, such as users and functions,
 /// which no import could bring back. The log's records and receipts are deleted all the time, and would do harm.
-/// An overflow row stays, since it may be the only copy of a logged value, and the next frontend deletes it.
+/// A holder or a part of the log stays, since it may be the only copy of a logged value, and the next frontend deletes it.
 fn stays_in_doubt(key: &Key) -> bool {
     let is_transient =
         log::is_part_of_log(key) || is_exit_marker(key) || key.database() == Database::RECEIPTS;
-    key.database() == Database::OVERFLOW_ROWS || key.database().is_hidden() && !is_transient
+    key.database() == Database::LOG_PARTS || key.database().is_hidden() && !is_transient
 }
 
 impl Copies {

@@ -1,10 +1,12 @@
 //! The continuous archive, in a directory.
 
+use std::time::Duration;
+
 use serde_json::Value;
 
 use crate::support::cluster::{Cluster, directory, tercet};
-use crate::support::eventually;
 use crate::support::resp::Reply;
+use crate::support::{eventually, within};
 
 /// The lines that a command prints, if it succeeds.
 pub(crate) async fn json(args: &[&str]) -> Option<Vec<Value>> {
@@ -111,6 +113,35 @@ async fn a_flush_is_undone_although_the_frontend_has_crashed() {
     cluster.stop().await;
     json(&["archive", "verify", url]).await.unwrap();
     assert_eq!(json(&["archive", "status", url]).await.unwrap()[0]["gaps"], serde_json::json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
+async fn a_large_string_is_stored_once_and_outlives_a_crash_of_the_frontend() {
+    let dir = directory();
+    let cluster = Cluster::start(&["--workers", "3", "--archive", dir.path().to_str().unwrap()]).await;
+    let (mut client, sql) = (cluster.client().await, cluster.sql("w1").await);
+    let value = |seed: u32| String::from_iter((0..20_000).map(|n| format!("{:05}", n + seed)));
+    let count = async |query| sql.query_one(query, &[]).await.unwrap().get::<_, i64>(0);
+    let holders = "SELECT count(*) FROM tercet.entry WHERE database = 16387 AND kind <> 0";
+    let shown = "SELECT count(*) FROM tercet.kv WHERE database = 0 AND length(value) = 100000";
+
+    client.call(&["SET", "first", &value(1)]).await;
+    eventually("the key has its row", async || (count(shown).await == 1).then_some(())).await;
+    assert_eq!(count("SELECT count(*) FROM tercet.piece").await, 1);
+    assert_eq!(count("SELECT count(*) FROM tercet.entry WHERE length(value) >= 100000").await, 0);
+
+    client.call(&["SET", "second", &value(2)]).await;
+    cluster.crash_frontend().await;
+    eventually("all holders are deleted", async || (count(holders).await == 0).then_some(())).await;
+    let mut client = cluster.client().await;
+    for (key, seed) in [("first", 1), ("second", 2), ("first", 1)] {
+        assert!(client.call(&["GET", key]).await.expect_text() == value(seed), "{key}");
+    }
+    client.command("DEL first second").await;
+    let is_empty = async || (count("SELECT count(*) FROM tercet.piece").await == 0).then_some(());
+    within(Duration::from_secs(90), Duration::from_millis(500), || "all pieces are deleted", is_empty).await;
+    cluster.stop().await;
 }
 
 #[tokio::test]

@@ -53,6 +53,23 @@ impl Mirror {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: kills parts, and waits for their return"]
+async fn a_feed_has_a_value_that_lies_in_a_body_and_is_not_cached() {
+    let (cluster, mut mirror, value) = (alone().await, Mirror::default(), "v".repeat(40_000));
+    let mut client = cluster.client().await;
+    client.command("FLUSHALL").await;
+    mirror.connect(&cluster).await;
+    mirror.follow_until(json!({})).await;
+    mirror.response = None;
+    client.call(&["MSET", "feed:large", &value, "unfed", "1"]).await;
+    client.command("WAIT 2 0").await;
+    cluster.crash_frontend().await;
+    mirror.connect(&cluster).await;
+    mirror.follow_until(json!({"feed:large": value})).await;
+    cluster.client().await.command("FLUSHALL").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: kills parts, and waits for their return"]
 async fn a_feed_outlives_a_worker_the_frontend_and_a_flush() {
     let cluster = alone().await;
     let run = async |commands: &[&str]| {

@@ -153,10 +153,7 @@ impl Source for ClusterSource {
     }
 
     fn held_bytes_max(&self) -> usize {
-        // The highest level stands for workers that have not been heard from.
-        let is_upgraded =
-            |cluster: &Arc<Cluster>| (KNOWS_THIN_FRAMES..u32::MAX).contains(&cluster.features());
-        let cluster = self.cluster.upgrade().filter(is_upgraded);
+        let cluster = self.cluster.upgrade().filter(|cluster| cluster.all_workers_know(KNOWS_THIN_FRAMES));
         cluster.map_or(0, |cluster| cluster.config.memory.headroom.left() / 2)
     }
 

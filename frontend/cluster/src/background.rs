@@ -38,7 +38,7 @@ pub fn run<'a>(
                 coordinator.keep_reclaiming(),
                 async {
                     let note = |outcome| cluster.hub.background().note("cleaning up an earlier log", outcome);
-                    while note(cluster.delete_old_overflow_rows(coordinator).await).is_none() {
+                    while note(cluster.delete_old_log_parts(coordinator).await).is_none() {
                         sleep(CLEANUP_RETRY).await;
                     }
                 },

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use hashbrown::{HashMap, HashSet};
 use parking_lot::Mutex;
-use tercet_common::body::PIECE_BYTES;
+use tercet_common::body::{Holder, INLINE_BYTES_MAX, PIECE_BYTES, owner_of};
 use tercet_common::damage::PieceCopies;
 use tercet_common::value::Open;
 use tercet_common::{Body, BodyId, Checksum, DataType, Key, Piece, Row};
@@ -154,7 +154,7 @@ impl Bodies {
 /// Fetched bytes, which count against the memory limit until they are dropped.
 struct Held {
     bytes: Vec<u8>,
-    _memory: OwnedSemaphorePermit,
+    _memory: Option<OwnedSemaphorePermit>,
 }
 
 impl AsRef<[u8]> for Held {
@@ -276,10 +276,10 @@ impl Cluster {
         true
     }
 
-    /// Returns how many pieces a transfer of this body has in flight. Bodies of collections and of hidden keys, such
-    /// as the transaction log, do not yield to clients, because small commands wait for them.
+    /// Returns how many pieces a transfer of this body has in flight. Bodies of collections and of the
+    /// transaction log's own rows do not yield to clients, because small commands wait for them.
     fn pieces_ahead(&self, key: &Key, body: Body) -> usize {
-        let is_awaited = body.id.is_log() || key.database().is_hidden();
+        let is_awaited = body.id.is_log() || key.database().is_hidden() && Holder::parse(key).is_none();
         let window = self.hub.scheduler().window(Job::LargeValues).filter(|_| !is_awaited);
         window.map_or(PIECES_AHEAD, |window| (window as usize).clamp(1, PIECES_AHEAD))
     }
@@ -310,12 +310,13 @@ impl Cluster {
         supply: &Supply,
         source: &Source,
     ) -> bool {
+        let owner = owner_of(key).hash;
         let (range, is_copy) = (piece_bytes(body, nth), matches!(supply, Supply::ForHealing));
         let data = if let Supply::Client(data) = supply { Some(data) } else { None };
         // Use a new file, since the original one there may have other bytes appended.
         let root = if data.is_none() && body.id.is_log() { body.id.copy() } else { body.root };
         let Piece { data, checksum } = match data {
-            Some(data) => Piece::new(key.hash(), body.id, nth, data.slice(range)),
+            Some(data) => Piece::new(owner, body.id, nth, data.slice(range)),
             None => match self.fetch_piece(key, body, nth, 0..range.len(), source).await {
                 Ok(piece) => piece,
                 Err(_) => return false,
@@ -326,7 +327,7 @@ impl Cluster {
             if let Some((link, mut client)) = self.client(worker) {
                 let request = link.authorize(v1::KeepPieceRequest {
                     partition: key.partition().get().into(),
-                    key_hash: key.hash().0.to_vec().into(),
+                    key_hash: owner.0.to_vec().into(),
                     body: Some(Body { root, ..body }.into()),
                     nth,
                     data: data.clone(),
@@ -347,9 +348,13 @@ impl Cluster {
         }
     }
 
-    /// Downloads part of a body. The bytes count against the memory limit until they are dropped.
+    /// Downloads part of a body. The bytes count against the memory limit until they are dropped, unless they would
+    /// fit into a row: one command may hold any number of those, and must wait neither for itself nor for longer ones.
     async fn fetch(&self, key: &Key, body: Body, range: Range<usize>) -> Result<Bytes, Missing> {
-        let memory = self.bodies.reserve(range.len(), self.config.slow_timeout).await?;
+        let memory = match range.len() {
+            ..=INLINE_BYTES_MAX => None,
+            len => Some(self.bodies.reserve(len, self.config.slow_timeout).await?),
+        };
         let first = u32::try_from(range.start / PIECE_BYTES).unwrap_or(u32::MAX);
         let end = u32::try_from(range.end.div_ceil(PIECE_BYTES)).unwrap_or(u32::MAX);
         let (ahead, source) = (self.pieces_ahead(key, body), Source::default());
@@ -378,9 +383,10 @@ impl Cluster {
         range: Range<usize>,
         source: &Source,
     ) -> Result<Piece, Missing> {
+        let owner = owner_of(key).hash;
         let request = v1::ReadPieceRequest {
             partition: key.partition().get().into(),
-            key_hash: key.hash().0.to_vec().into(),
+            key_hash: owner.0.to_vec().into(),
             body: Some(body.into()),
             nth,
             start: range.start as u32,
@@ -392,7 +398,7 @@ impl Cluster {
             let fastest = *source.lock();
             replicas.sort_by_key(|worker| Some(*worker) != fastest);
             let is_complete = replicas.iter().all(|worker| self.client(*worker).is_some());
-            let copies = Mutex::new(PieceCopies::new(key.hash(), body.id, nth));
+            let copies = Mutex::new(PieceCopies::new(owner, body.id, nth));
             let mut calls = Vec::new();
             for worker in replicas {
                 let Some((link, mut client)) = self.client(worker) else { continue };
@@ -471,10 +477,9 @@ impl Cluster {
         let data_type = match row.content.data_type() {
             Some(data_type) if data_type != DataType::String => data_type,
             _ => {
-                return Ok(Arc::new(with_bytes(
-                    row,
-                    self.fetch(&row.key, body, 0..body.len as usize).await?,
-                )));
+                let whole = with_bytes(row, self.fetch(&row.key, body, 0..body.len as usize).await?);
+                self.with_partition(row.key.partition(), |core| core.keep_fetched(&whole));
+                return Ok(Arc::new(whole));
             }
         };
         let turn = self.bodies.opening.lock().entry(row.key.clone()).or_default().clone();

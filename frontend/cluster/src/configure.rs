@@ -137,12 +137,11 @@ impl Cluster {
         let members = self.membership.members_now();
         self.judge_databases(formed, &members);
         let ring = formed.ring();
-        let features_of = |member: &Member| {
-            let seen = members.get(&member.id).and_then(|worker| worker.seen.as_ref());
-            seen.map_or(u32::MAX, |seen| seen.report.features)
-        };
-        let features = ring.config.members.iter().map(features_of).min().unwrap_or(u32::MAX);
+        let features_of = |member: &Member| Some(members.get(&member.id)?.seen.as_ref()?.report.features);
+        let levels = || ring.config.members.iter().map(features_of);
+        let features = levels().flatten().min().unwrap_or(u32::MAX);
         self.features.store(features, Ordering::Relaxed);
+        self.proven_features.store(levels().min().flatten().unwrap_or(0), Ordering::Relaxed);
         self.hub.set_worker_features(features);
         if self.leads() {
             self.membership.set_caught_up(gather::caught_up(self, &ring, &members));

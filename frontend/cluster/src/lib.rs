@@ -143,6 +143,8 @@ pub struct Cluster {
     archive: archive::Archive,
     /// The features that all members understand: `HeartbeatRequest.features`.
     features: AtomicU32,
+    /// The same, but zero while a member has not been heard from.
+    proven_features: AtomicU32,
     is_epoch_refused: AtomicBool,
     pub healing: Healing,
 }
@@ -190,6 +192,7 @@ impl Cluster {
             bodies: Bodies::new(this.clone(), transit_bytes),
             transactor: Transactor::new(),
             features: AtomicU32::new(u32::MAX),
+            proven_features: AtomicU32::new(0),
             is_epoch_refused: AtomicBool::new(false),
             healing: Healing::new(partitions),
         })
@@ -215,6 +218,11 @@ impl Cluster {
     /// The features that all members understand: `HeartbeatRequest.features`.
     fn features(&self) -> u32 {
         self.features.load(Ordering::Relaxed)
+    }
+
+    /// Whether every member has reported this feature level. One that has not been heard from may run any release.
+    fn all_workers_know(&self, level: u32) -> bool {
+        self.proven_features.load(Ordering::Relaxed) >= level
     }
 
     /// Returns whether the transactor is ready for transactions, without waiting for that as [`Self::recovered`] does.

@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use parking_lot::{MappedMutexGuard, Mutex};
 use smallvec::SmallVec;
+use tercet_common::message::KNOWS_HOLDERS;
 use tercet_common::{Content, Database, Key, KeyFilter, PartitionId, Row, UnixMillis, metrics as m};
 use tercet_coordinator::api::{Coordinator, Loading, OpError, RowId};
 use tercet_coordinator::locking::{self, ask};
@@ -30,7 +31,7 @@ use super::{CORES_MAX, Cluster, Formed};
 const TURN_EVENTS_MAX: usize = 4_096;
 
 const RETRY_AFTER: Duration = Duration::from_millis(100);
-/// Overflow rows listed at once.
+/// The number of holders and parts that are listed at once.
 const PAGE_KEYS: usize = 1_000;
 /// The most keys that are looked up for a search before the transactions' mutex is released.
 const LOOKUPS_AT_ONCE: usize = 512;
@@ -452,6 +453,7 @@ impl Cluster {
             let checkpoint_window = self.hub.scheduler().window(Job::Checkpoint);
             let next = self.with_transactions(|transactions, cores| {
                 transactions.limit_checkpoints(checkpoint_window);
+                transactions.use_holders(self.all_workers_know(KNOWS_HOLDERS));
                 events
                     .drain(..)
                     .chain(std::iter::from_fn(|| inbox.try_recv().ok()))
@@ -502,17 +504,17 @@ impl Cluster {
         }
     }
 
-    /// Deletes the overflow rows that earlier frontends have left behind. None is needed once the
+    /// Deletes the holders and parts that earlier frontends have left behind. None is needed once the
     /// recovered steps are applied.
-    pub(crate) async fn delete_old_overflow_rows(&self, coordinator: &Coordinator) -> Result<(), OpError> {
+    pub(crate) async fn delete_old_log_parts(&self, coordinator: &Coordinator) -> Result<(), OpError> {
         self.recovered().await;
         self.transactor.applied().await?;
-        let filter = KeyFilter { database: Database::OVERFLOW_ROWS, ..KeyFilter::default() };
+        let filter = KeyFilter { database: Database::LOG_PARTS, ..KeyFilter::default() };
         let mut from = Some(RowId::start_of(self.names().partition()));
         while let Some(at) = from {
             let page = coordinator.keys(at, PAGE_KEYS, filter.clone()).await?;
             for listed in
-                page.keys.into_iter().filter(|listed| !self.names().is_overflow_row_of(&listed.key, self.me))
+                page.keys.into_iter().filter(|listed| !self.names().is_written_by(&listed.key, self.me))
             {
                 coordinator.set(listed.key, Content::Tombstone).await?;
             }

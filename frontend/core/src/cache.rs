@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use tercet_common::cache::{Cache, Footprint, allocated};
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::{Content, Database, Key, PartitionId, Promise, Row, UnixMillis, WorkerId};
+use tercet_common::{Content, DataType, Database, Key, PartitionId, Promise, Row, UnixMillis, WorkerId};
 
 use super::arena::Id;
 use super::key_queue::{Item, LastPut, Queued};
@@ -122,6 +122,24 @@ impl Core {
     /// The bytes that the owner cache holds.
     pub fn cache_bytes(&self) -> usize {
         self.cache.keys.bytes()
+    }
+
+    /// Whether the cache takes this row, which has the bytes of its body, in place of the stored one. It takes the
+    /// strings that would fit into their rows, so that their way through the transaction log does not slow their reads.
+    pub(super) fn is_cached_whole(&self, row: &Row) -> bool {
+        row.content.data_type() == Some(DataType::String)
+            && row.content.data_len() <= self.tuning.inline_bytes_max
+            && row.key.database() != Database::LOG_PARTS
+            && self.cache.keys.keeps(size_of::<Cached>() + row.footprint())
+    }
+
+    /// Offers the cache a row into which a read has fetched the bytes of its body.
+    pub fn keep_fetched(&mut self, row: &Row) {
+        let is_same = |cached: &&Cached| cached.row.as_ref().is_some_and(|held| held.ballot == row.ballot);
+        let cached = self.cache.keys.peek(&row.key).filter(is_same).filter(|_| self.is_cached_whole(row));
+        if let Some(Cached { generation, holders, .. }) = cached.cloned() {
+            self.cache.keep(&row.key, generation, Some(row), holders);
+        }
     }
 
     pub fn resize_cache(&mut self, bytes_max: usize) {

@@ -5,8 +5,9 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use tercet_common::value::Damaged;
-use tercet_common::{Ballot, Content, Key, Row, UnixMillis, VectorClock, WorkerId};
+use tercet_common::{Ballot, Body, Content, Key, Row, UnixMillis, VectorClock, WorkerId};
 
 /// Why an operation gave no result. An answer is the result or exactly one of these:
 /// `docs/protocol.md#guarantees`.
@@ -178,6 +179,12 @@ pub trait Update: Send {
     /// judged then, so such an update is shown an expired version too, and its content is stored as it is.
     fn is_replay(&self) -> bool {
         false
+    }
+
+    /// The bytes that the update writes, with a body of the key that a quorum has them in, if there is one. The caller
+    /// must keep that body alive until the update has ended.
+    fn uploaded(&self) -> Option<(&Bytes, Body)> {
+        None
     }
 
     /// Whether no client waits for the update, so that its put may yield to others at the workers.

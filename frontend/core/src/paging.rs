@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::value::Open;
-use tercet_common::{Content, Key, Row, UnixMillis};
+use tercet_common::{Content, Database, Key, Row, UnixMillis};
 
 use super::key_queue::{Origin, Queued};
 use super::op::{Change, OpError, ReadLevel, ReadOp, Update, WriteOp, Written};
@@ -121,10 +121,10 @@ impl Core {
     }
 
     /// Caches a collection that was decoded from a body for a read, and returns the row with it. Unless the
-    /// key is in use, this also starts to move the collection into pages.
+    /// key is in use or belongs to the log, this also starts to move the collection into pages.
     pub fn keep_open(&mut self, row: &Row, open: Arc<Open>) -> Arc<Row> {
         let kept = self.opened.keep(row, open);
-        if !self.is_in_use(&row.key) {
+        if !self.is_in_use(&row.key) && row.key.database() != Database::LOG_PARTS {
             let convert = self.internal(row.key.clone(), Kind::Convert, drop);
             self.enqueue(convert);
         }

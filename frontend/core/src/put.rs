@@ -539,6 +539,7 @@ impl Core {
         let generation = self.partition(partition).filter(|p| p.promise() == Some(put.row.ballot.promise()));
         let generation = generation.map(Partition::generation);
         let open = put.batch.open.clone();
+        let whole = put.batch.with_bytes(&put.row).filter(|row| self.is_cached_whole(row));
         if put.row.content.expires_at().is_some() && !self.cache.has_pending_expiry(&put.row.key, self.wall) {
             self.out.counts.expiring += 1;
         }
@@ -556,7 +557,8 @@ impl Core {
         let holders: Replicas = holders.collect();
         match generation {
             Some(generation) => {
-                self.cache.keep(&put.row.key, generation, Some(&put.row), Replicas::from_slice(&holders));
+                let cached = whole.as_ref().unwrap_or(&put.row);
+                self.cache.keep(&put.row.key, generation, Some(cached), Replicas::from_slice(&holders));
                 match open {
                     Some(open) if is_collection(&put.row) => drop(self.opened.keep(&put.row, open)),
                     // Only the expiry changed, so what is decoded still has this body.

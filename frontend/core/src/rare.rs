@@ -47,7 +47,7 @@ branches! {
     RecoveredCarriedStep,
     RecoveredPart,
     RecoveredRoot,
-    RecoveredOverflowRow,
+    RecoveredHolder,
     /// Recovered steps are put to their key.
     StepsReplayed,
     /// Recovery finds an exit marker.

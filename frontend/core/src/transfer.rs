@@ -13,6 +13,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tercet_common::body::Holder;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::value::Open;
 use tercet_common::{Body, BodyId, Content, DataType, Key, Promise, Row};
@@ -96,10 +97,20 @@ impl Batch {
         self.ops.iter().any(|op| looks(&op.item))
     }
 
-    /// The body that holds these very bytes, if they were moved for this batch.
+    /// The body that holds these very bytes, if they were moved for this batch or ahead of one of its operations.
     fn body_of(&self, data: &Bytes) -> Option<Body> {
-        let same = |held: &Bytes| held.as_ptr() == data.as_ptr() && held.len() == data.len();
-        self.moved.as_ref().filter(|(held, _)| same(held)).map(|(_, body)| *body)
+        let ahead = self.ops.iter().filter_map(|op| match &op.item {
+            Item::Write { update, .. } => update.uploaded(),
+            Item::Confirm { .. } | Item::Rewrite(_) => None,
+        });
+        let mut known = self.moved.iter().map(|(held, body)| (held, *body)).chain(ahead);
+        known.find(|(held, _)| std::ptr::eq(&held[..], &data[..])).map(|(_, body)| body)
+    }
+
+    /// Returns a row of this batch with the bytes of its body, if these are at hand.
+    pub(super) fn with_bytes(&self, row: &Row) -> Option<Row> {
+        let (data, _) = self.moved.as_ref().filter(|(_, body)| row.content.body() == Some(*body))?;
+        Some(Row { content: row.content.with_bytes(data.clone()), checksum: None, ..row.clone() })
     }
 }
 
@@ -147,14 +158,17 @@ impl Core {
         match &row.content {
             // A sweep must find a root in its row.
             content if content.root().is_some() => {}
-            Content::Value { data_type, data, expires_at } if data.len() > self.tuning.inline_bytes_max => {
-                let Some(body) = batch.body_of(data) else {
-                    let (len, data) = (data.len() as u64, data.clone());
-                    let body = Body::new(BodyId::new(self.me, self.next_seq()), len);
+            Content::Value { data_type, data, expires_at } => {
+                let holder = Holder::parse(&row.key);
+                if let Some(body) = batch.body_of(data) {
+                    batch.moved = Some((data.clone(), body));
+                    row.content = Content::Large { data_type: *data_type, body, expires_at: *expires_at };
+                } else if holder.is_some() || data.len() > self.tuning.inline_bytes_max {
+                    let body_id = holder.map_or_else(|| self.next_body_id(), |holder| holder.body);
+                    let (body, data) = (Body::new(body_id, data.len() as u64), data.clone());
                     self.move_bytes(id, batch, row, body, None, Payload::Bytes(data));
                     return Err(());
-                };
-                row.content = Content::Large { data_type: *data_type, body, expires_at: *expires_at };
+                }
             }
             // The bytes move to pieces, which have checksums and can be shared.
             Content::Large { body, .. } if body.id.is_obsolete() => {
@@ -165,6 +179,10 @@ impl Core {
             _ => {}
         }
         Ok((batch, row))
+    }
+
+    pub(super) fn next_body_id(&mut self) -> BodyId {
+        BodyId::new(self.me, self.next_seq())
     }
 
     fn move_bytes(
@@ -242,6 +260,9 @@ impl Core {
         // Time spent on a transfer that made progress does not count against the deadlines.
         for op in batch.ops.iter_mut().chain(&mut queue.waiting) {
             op.deadline = op.deadline.max(now + timeout);
+        }
+        if apply.is_some() && batch.moved.is_some() && matches!(row.content, Content::Value { .. }) {
+            self.keep_fetched(&row);
         }
         let current = self.partition(partition).map(|p| (p.open_promise(), p.generation()));
         if current != Some((Some(promise), generation)) && !mutants::on(Mutant::StaleBaseAfterTransfer) {

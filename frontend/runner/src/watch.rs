@@ -11,8 +11,8 @@ use tercet_hub::watches::Watch;
 
 use super::draft::Draft;
 
-/// The size of the largest value whose bytes WATCH compares. A larger value counts as changed if its stored
-/// form has changed.
+/// The size of the largest value whose bytes WATCH compares. A larger value, or one that comes without its
+/// bytes, counts as changed if its stored form has changed.
 const COMPARED_BYTES_MAX: usize = 1024 * 1024;
 
 /// A key that a client watches, with the state from which EXEC can tell whether it has changed.

@@ -86,7 +86,10 @@ impl World {
         let peek = |worker| self.workers[usize::from(worker)].disk.peek(key.partition(), key.hash()).row;
         let row = group.everyone().into_iter().filter_map(peek).max_by_key(|row| row.ballot);
         let content = row.map_or(Content::Tombstone, |row| row.content);
-        let Some(root) = content.root() else { return content.body().is_none().then_some(content) };
+        if let Some(body) = content.body() {
+            return Some(content.with_bytes(self.answers.body(body.id)?));
+        }
+        let Some(root) = content.root() else { return Some(content) };
         let pager = Pager::new(Incarnation(0), 0, self.pages.sent.clone());
         let open = Open::from_root(&pager, key, content.data_type()?, root).ok()?;
         pages::blocking(|| Content::Open { open: open.into(), expires_at: content.expires_at() }.packed())
@@ -117,7 +120,7 @@ impl World {
             _ if !change.is_logged => return None,
             Redo::Edit { edits, .. } => return Some(edits.clone()),
             Redo::Put(content) => pages::blocking(|| content.clone().packed()).ok()?,
-            Redo::Overflow { name, .. } => self.on_disks(name)?,
+            Redo::Apart { name, .. } => self.on_disks(name)?,
         };
         Some(content.inline_data().to_vec())
     }
@@ -126,11 +129,11 @@ impl World {
     /// the batch gets them.
     fn check_logged(&mut self, archive: &mut Archive, nth: usize, batch: &tap::Tapped) {
         let bytes = Vec::from_iter(batch.changes.iter().filter_map(|change| self.logged_bytes(change)));
-        let is_overflow = |change: &&TappedChange| matches!(change.redo, Redo::Overflow { .. });
-        // The model cannot read an overflow row with a body, and a successor may have deleted any overflow row.
+        let is_apart = |change: &&TappedChange| matches!(change.redo, Redo::Apart { .. });
+        // A successor may have deleted any holder.
         let is_unread =
             |change: &TappedChange| self.logged_bytes(change).is_none_or(|bytes| bytes.is_empty());
-        if batch.changes.iter().filter(is_overflow).any(is_unread) {
+        if batch.changes.iter().filter(is_apart).any(is_unread) {
             return;
         }
         let tenure = archive.tenures.iter().rposition(|it| *it == self.frontends[nth].incarnation);
@@ -158,8 +161,8 @@ impl World {
                 let before = archive.known.remove(&key);
                 let after = || match redo {
                     Redo::Put(content) => Some(content),
-                    Redo::Overflow { name, expires_at, .. } => {
-                        // A successor without a tap may have deleted the overflow row.
+                    Redo::Apart { name, expires_at, .. } => {
+                        // A successor without a tap may have deleted the holder.
                         let is_there =
                             |found: &Content| *found != Content::Tombstone || !archive.has_untapped_tenures;
                         Some(self.on_disks(&name).filter(is_there)?.expiring(expires_at))

@@ -13,12 +13,12 @@ use tercet_common::{Body, Content, Key, Piece, Refusal, ReplicaRequest, Row};
 use tercet_core::op::OpError;
 use tercet_core::{Completion, Group, Lacking, Moved, Payload, Transfer, WorkerIx};
 use tercet_worker::engine::verify;
-use tercet_worker::store::{MemoryStore, PieceOf, Store, StoreError};
+use tercet_worker::store::{MemoryStore, PieceOf, Store, StoreError, body_place};
 
 use crate::world::World;
 
 fn piece(key: &Key, body: Body) -> PieceOf {
-    PieceOf { place: (key.partition(), key.hash()), body, nth: 0 }
+    PieceOf { place: body_place(key), body, nth: 0 }
 }
 
 fn read(store: &MemoryStore, key: &Key, body: Body) -> Option<Bytes> {
@@ -52,7 +52,7 @@ impl World {
     fn bring(&mut self, frontend: usize, group: &Group, key: &Key, body: Body, bytes: Bytes) -> Moved {
         self.answers.note_body(body.id, bytes.clone());
         let mut holders = group.everyone();
-        let checked = Piece::new(key.hash(), body.id, 0, bytes.clone());
+        let checked = Piece::new(body_place(key).1, body.id, 0, bytes.clone());
         holders.retain(|worker| self.give(frontend, *worker, piece(key, body), checked.clone()));
         if group.is_quorum(|worker| holders.contains(&worker)) { Moved::Done(bytes) } else { Moved::Stalled }
     }
@@ -68,7 +68,7 @@ impl World {
 
     fn fetch_piece(&mut self, frontend: usize, key: &Key, body: Body) -> Result<Piece, Moved> {
         let configuration = self.frontends[frontend].configuration.clone().ok_or(Moved::Stalled)?;
-        let (mut missing, mut copies) = (Moved::Stalled, PieceCopies::new(key.hash(), body.id, 0));
+        let (mut missing, mut copies) = (Moved::Stalled, PieceCopies::new(body_place(key).1, body.id, 0));
         for worker in configuration.groups[key.partition().index()].everyone() {
             match self
                 .reach(frontend, worker)
@@ -115,6 +115,8 @@ impl World {
                         }
                         None => row.content.with_bytes(bytes),
                     };
+                    let row = row.clone();
+                    self.with_core(frontend, |core| core.keep_fetched(&row));
                 }
                 _ => *result = Err(OpError::ReadUnavailable),
             }

@@ -12,12 +12,11 @@ use parking_lot::Mutex;
 use prost::Message;
 use tercet_common::sync::{Changes, DigestEntry, HighWaterMark, PeerProgress};
 use tercet_common::{
-    Ballot, Body, BodyId, Content, Key, KeyHash, PARTITIONS, PartitionId, Piece, Promise, RingConfig, Row,
-    UnixMillis,
+    Ballot, Body, Content, Key, KeyHash, PARTITIONS, PartitionId, Piece, Promise, RingConfig, Row, UnixMillis,
 };
 use tercet_proto::v1::{RegisterRecord, RingConfiguration};
 use tercet_worker::store::{
-    self, CommitBatch, CommitOutcome, Conflict, Counts, ListOptions, Listing, Loaded, MemoryDisk,
+    self, CommitBatch, CommitOutcome, Conflict, Counts, ListOptions, Listing, Loaded, LooseBody, MemoryDisk,
     MemoryStore, Page, PartitionChange, PieceOf, Place, Reserve, RingRegister, RowId, ScanOptions, Share,
     Store, StoreError, Stretch, Usage,
 };
@@ -281,8 +280,8 @@ impl Store for SlowStore {
         fn read_piece(at: PieceOf) -> Option<Piece>;
         fn check_files(share: Share) -> ();
         fn find_body(place: Place, body: Body) -> Option<Body>;
-        fn loose_bodies() -> Vec<(Place, BodyId)>;
-        fn drop_body(place: Place, root: BodyId) -> ();
+        fn loose_bodies() -> Vec<LooseBody>;
+        fn drop_bodies(bodies: Vec<LooseBody>) -> ();
         fn keep_conflict(conflict: Conflict) -> bool;
         fn keep_promises(promises: Vec<(PartitionId, Promise)>) -> ();
     }

@@ -4,20 +4,21 @@
 //! An unreferenced body is deleted, unless it is being uploaded or read, or a row that refers to it
 //! is waiting to commit.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
-use tercet_common::{BodyId, Content, PARTITIONS, Piece, ReplicaRequest};
+use tercet_common::{Body, BodyId, Content, PARTITIONS, Piece, ReplicaRequest};
 use tercet_scheduler::{Backlog, Job};
 use tokio::sync::{RwLock, RwLockWriteGuard, Semaphore};
 use tokio_util::sync::CancellationToken;
 
 use super::Engine;
 use crate::replica::{Answer, Arrival};
-use crate::store::{PieceOf, Place, StoreError, place_of};
+use crate::store::{LooseBody, PieceOf, Place, StoreError, body_place};
 
 /// The most pieces of large values that are stored or read at once, across all frontends. It bounds the memory for
 /// large values.
@@ -26,6 +27,8 @@ const PIECES_MAX: usize = 8;
 const SPARED: Duration = Duration::from_secs(10);
 /// The interval between two rounds, each of which searches for unreferenced bodies and deletes them.
 const SEARCH_EVERY: Duration = Duration::from_secs(5);
+/// The most pieces that one step deletes, unless a single body has more.
+const DROPPED_PIECES_MAX: usize = 32;
 /// The duration from which a round becomes urgent, because writers may leave bodies faster than it deletes them. The
 /// urgency rises to 1 over [`URGENCY_RISE`].
 const SLOW_ROUND: Duration = Duration::from_secs(30);
@@ -42,8 +45,8 @@ pub(super) struct Bodies {
     /// The bodies that pending requests refer to, by caller and request id.
     named: Mutex<HashMap<(u64, u64), Vec<Name>>>,
     named_len: AtomicUsize,
-    /// One lock for each partition. It is held exclusively while a body is deleted, and shared while a body is looked
-    /// up for a row that will refer to it.
+    /// One lock for each partition. It is held exclusively while bodies are deleted, and shared while a piece is stored
+    /// or a body is looked up for a row that will refer to it.
     deleting: Vec<RwLock<()>>,
 }
 
@@ -83,13 +86,18 @@ impl Bodies {
         self.seen.lock().retain(|_, at| now.saturating_duration_since(*at) < SPARED);
     }
 
-    /// Allows deleting a body for as long as the guard lives; `None` if it is in use. Ask right before
-    /// each deletion: a whole upload and its put can pass while earlier bodies are being deleted.
-    async fn may_delete(&self, name @ (place, _): Name) -> Option<RwLockWriteGuard<'_, ()>> {
-        let guard = self.deleting[place.0.index()].write().await;
-        let is_used = self.seen.lock().contains_key(&name)
-            || self.named.lock().values().any(|names| names.contains(&name));
-        (!is_used).then_some(guard)
+    /// Returns those of these bodies that are not in use, which may be deleted for as long as the guards live. Ask right
+    /// before each deletion: a whole upload and its put can pass while earlier bodies are being deleted.
+    async fn deletable(&self, loose: &[LooseBody]) -> (Vec<LooseBody>, Vec<RwLockWriteGuard<'_, ()>>) {
+        let mut guards = Vec::new();
+        for partition in BTreeSet::from_iter(loose.iter().map(|body| body.place.0)) {
+            guards.push(self.deleting[partition.index()].write().await);
+        }
+        (loose.iter().copied().filter(|body| !self.is_used((body.place, body.root))).collect(), guards)
+    }
+
+    fn is_used(&self, name: Name) -> bool {
+        self.seen.lock().contains_key(&name) || self.named.lock().values().any(|names| names.contains(&name))
     }
 
     /// Protects these bodies from deletion until the request, given as its caller and id, is answered.
@@ -108,6 +116,7 @@ fn backlog_of(left: usize, elapsed: Duration) -> Backlog {
 
 impl Engine {
     pub(crate) async fn keep_piece(&self, at: PieceOf, piece: Piece) -> Result<(), StoreError> {
+        let _arriving = self.bodies.deleting[at.place.0.index()].read().await;
         // The semaphore is never closed, so acquiring it cannot fail.
         let _turn = self.bodies.turns.acquire().await;
         let _gate = self.pass()?;
@@ -140,12 +149,10 @@ impl Engine {
         {
             let _gate = self.pass()?;
             for row in request.rows_mut() {
-                let place = place_of(row);
+                let place = body_place(&row.key);
                 let Content::Large { body, .. } = &mut row.content else { continue };
-                let _no_deletion = self.bodies.deleting[place.0.index()].read().await;
-                let Some(held) = self.store.find_body(place, *body).await? else { return Ok(false) };
+                let Some(held) = self.find_body(place, *body).await? else { return Ok(false) };
                 *body = held;
-                self.bodies.see((place, held.root));
                 first_found_at.get_or_insert_with(Instant::now);
                 names.push((place, held.root));
             }
@@ -161,40 +168,70 @@ impl Engine {
         Ok(true)
     }
 
-    /// Deletes bodies that no row names, until `stop`.
-    pub(super) async fn drop_bodies_until(&self, stop: &CancellationToken) {
-        while stop.run_until_cancelled(tokio::time::sleep(SEARCH_EVERY)).await.is_some() {
-            self.health.background.note("deleting replaced values", self.drop_bodies(stop).await);
+    /// Looks for a whole body, and protects it for [`SPARED`]. A put is sent once a quorum has its body, so at the
+    /// slowest replica the last pieces may still be on their way to the disk. This waits for them, which spares a repair.
+    async fn find_body(&self, place: Place, body: Body) -> Result<Option<Body>, StoreError> {
+        let lock = &self.bodies.deleting[place.0.index()];
+        let find = async || {
+            let _no_deletion = lock.read().await;
+            let held = self.store.find_body(place, body).await?;
+            Ok(held.inspect(|held| self.bodies.see((place, held.root))))
+        };
+        match find().await? {
+            None => {
+                drop(lock.write().await);
+                find().await
+            }
+            held => Ok(held),
         }
     }
 
-    /// Runs one round, with a step for each body. `stop` ends it only between deletions, since a cancelled one could
-    /// commit after a put has found its body.
-    async fn drop_bodies(&self, stop: &CancellationToken) -> Result<(), StoreError> {
-        let search = async {
-            let _gate = self.pass()?;
-            self.bodies.forget_old_uses(Instant::now()).await;
-            // The search waits for steps, and must not hold up the reopening of a lost store meanwhile.
-            let mut open = self.watch_open();
-            tokio::select! {
-                biased;
-                loose = self.store.loose_bodies() => loose,
-                () = open.wait_for(|is_open| !is_open).map(drop) => Ok(Vec::new()),
-            }
+    /// Deletes bodies that no row names, until `stop`.
+    pub(super) async fn drop_bodies_until(&self, stop: &CancellationToken) {
+        while stop.run_until_cancelled(tokio::time::sleep(SEARCH_EVERY)).await.is_some() {
+            let Some(loose) = stop.run_until_cancelled(self.search_loose_bodies()).await else { return };
+            let outcome = async { self.drop_bodies(&loose?, stop).await }.await;
+            self.health.background.note("deleting replaced values", outcome);
+        }
+    }
+
+    async fn search_loose_bodies(&self) -> Result<Vec<LooseBody>, StoreError> {
+        let _gate = self.pass()?;
+        self.bodies.forget_old_uses(Instant::now()).await;
+        // The search waits for steps, and must not hold up the reopening of a lost store meanwhile.
+        let mut open = self.watch_open();
+        let mut loose = tokio::select! {
+            biased;
+            loose = self.store.loose_bodies() => loose?,
+            () = open.wait_for(|is_open| !is_open).map(drop) => Vec::new(),
         };
-        let Some(loose) = stop.run_until_cancelled(search).await.transpose()? else { return Ok(()) };
+        loose.retain(|body| !self.bodies.is_used((body.place, body.root)));
+        Ok(loose)
+    }
+
+    /// Deletes bodies in steps. `stop` ends that only between steps, since a cancelled deletion could commit after a
+    /// put has found its body.
+    async fn drop_bodies(&self, mut loose: &[LooseBody], stop: &CancellationToken) -> Result<(), StoreError> {
         let began = Instant::now();
-        for (nth, &(place, root)) in loose.iter().enumerate() {
-            let backlog = backlog_of(loose.len() - nth, began.elapsed());
+        while !loose.is_empty() {
+            let backlog = backlog_of(loose.len(), began.elapsed());
             let step = self.scheduler.next_step(Job::Purge, REPORTER, move || backlog);
-            let Some(_step) = stop.run_until_cancelled(step).await else { break };
+            let Some(step) = stop.run_until_cancelled(step).await else { break };
+            let (now, later) = loose.split_at(fitting(loose, step.size(DROPPED_PIECES_MAX)));
             let _gate = self.pass()?;
-            if let Some(_deleting) = self.bodies.may_delete((place, root)).await {
-                self.store.drop_body(place, root).await?;
-            }
+            let (unused, _deleting) = self.bodies.deletable(now).await;
+            self.store.drop_bodies(unused).await?;
+            loose = later;
         }
         Ok(())
     }
+}
+
+/// Returns how many of the first bodies have at most `pieces_max` pieces together, but at least one.
+fn fitting(loose: &[LooseBody], pieces_max: usize) -> usize {
+    let left =
+        loose.iter().scan(pieces_max, |left, body| left.checked_sub(body.pieces).inspect(|it| *left = *it));
+    left.count().max(1)
 }
 
 #[cfg(test)]
@@ -202,7 +239,7 @@ mod tests {
     use std::sync::Arc;
 
     use bytes::Bytes;
-    use tercet_common::{Body, Incarnation, KeyHash, PartitionId, WorkerId};
+    use tercet_common::{Incarnation, KeyHash, PartitionId, WorkerId};
 
     use super::*;
     use crate::Config;
@@ -219,15 +256,41 @@ mod tests {
 
         engine.scheduler.follow(1.0);
         let (other_step, stop) = (engine.scheduler.step(Job::Purge).await, CancellationToken::new());
-        let mut round = std::pin::pin!(engine.drop_bodies(&stop));
+        let loose = engine.search_loose_bodies().await.unwrap();
+        let mut round = std::pin::pin!(engine.drop_bodies(&loose, &stop));
         assert!(tokio::time::timeout(Duration::from_millis(100), &mut round).await.is_err());
         stop.cancel();
         assert_eq!(round.await, Ok(()));
         assert_eq!(engine.store.loose_bodies().await.unwrap().len(), 1);
 
         drop(other_step);
-        assert_eq!(engine.drop_bodies(&CancellationToken::new()).await, Ok(()));
+        assert_eq!(engine.drop_bodies(&loose, &CancellationToken::new()).await, Ok(()));
         assert!(engine.store.loose_bodies().await.unwrap().is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_lookup_waits_for_a_piece_that_is_being_stored() {
+        let config = Config::new(WorkerId::new("w1").unwrap(), "");
+        let engine = Engine::new(&config, Arc::new(MemoryDisk::new("one").store()));
+        engine.open().await.unwrap();
+        let (place, body) =
+            ((PartitionId::MIN, KeyHash([0; 16])), Body::new(BodyId::new(Incarnation(1), 1), 3));
+        assert_eq!(engine.find_body(place, body).await, Ok(None));
+
+        let other_pieces = engine.bodies.turns.acquire_many(PIECES_MAX as u32).await;
+        let piece = Bytes::from_static(b"abc").into();
+        let keeping = engine.keep_piece(PieceOf { place, body, nth: 0 }, piece);
+        let mut both = std::pin::pin!(futures_util::future::join(keeping, engine.find_body(place, body)));
+        assert!(futures_util::poll!(&mut both).is_pending());
+        drop(other_pieces);
+        assert_eq!(both.await, (Ok(()), Ok(Some(body))));
+    }
+
+    #[test]
+    fn a_step_deletes_a_few_pieces_or_one_body() {
+        let (place, root) = ((PartitionId::MIN, KeyHash([0; 16])), BodyId::new(Incarnation(1), 1));
+        let loose = [2, 1, 9, 1].map(|pieces| LooseBody { place, root, pieces });
+        assert_eq!([1, 3, 11, 12, 99].map(|pieces_max| fitting(&loose, pieces_max)), [1, 2, 2, 3, 4]);
     }
 
     #[test]
@@ -242,19 +305,23 @@ mod tests {
         let bodies = Bodies::default();
         let place = (PartitionId::MIN, KeyHash([0; 16]));
         let [unused, uploaded, named] = [1, 2, 3].map(|seq| (place, BodyId::new(Incarnation(1), seq)));
-        let deleting = bodies.may_delete(unused).await.unwrap();
+        let may_delete = async |(place, root)| {
+            let (unused, guards) = bodies.deletable(&[LooseBody { place, root, pieces: 1 }]).await;
+            (!unused.is_empty()).then_some(guards)
+        };
+        let deleting = may_delete(unused).await.unwrap();
         assert!(bodies.deleting[0].try_read().is_err(), "no row can find a body that is being deleted");
         bodies.see(uploaded);
         bodies.name((1, 1), vec![named]);
         drop(deleting);
-        assert!(bodies.may_delete(uploaded).await.is_none());
+        assert!(may_delete(uploaded).await.is_none());
 
         let slow_piece = bodies.turns.acquire().await;
         let mut forgetting = std::pin::pin!(bodies.forget_old_uses(Instant::now() + SPARED));
         assert!(futures_util::poll!(&mut forgetting).is_pending());
         drop(slow_piece);
         forgetting.await;
-        assert!(bodies.may_delete(uploaded).await.is_some());
-        assert!(bodies.may_delete(named).await.is_none(), "its put has not been answered");
+        assert!(may_delete(uploaded).await.is_some());
+        assert!(may_delete(named).await.is_none(), "its put has not been answered");
     }
 }

@@ -2,9 +2,11 @@
 
 use tercet_common::damage::Condition;
 use tercet_common::sync::DigestEntry;
-use tercet_common::{KeyHash, PartitionId, Piece, Row};
+use tercet_common::{KeyHash, PartitionId, Piece, Row, RowId};
 
-use crate::store::{Damage, PieceOf, Place, Store, StoreError, Stretch, digest_entry, row_id};
+use crate::store::{
+    Damage, PieceOf, Store, StoreError, Stretch, body_place, digest_entry, places_naming, row_id,
+};
 
 /// The most rows that one call verifies. A call also ends after about `BYTES_MAX` bytes, so that clients' reads get
 /// their turn.
@@ -50,16 +52,17 @@ pub(super) async fn rows(
         };
         if let Some(row) = row {
             bytes += row.content.data_len();
-            let condition = condition(store, (partition, entry.hash), &row).await?;
+            let condition = condition(store, &row).await?;
             stretch.entries.push(DigestEntry { condition, ..digest_entry(entry.hash, &row) });
         }
     }
     Ok(stretch)
 }
 
-async fn condition(store: &dyn Store, place: Place, row: &Row) -> Result<Condition, StoreError> {
+async fn condition(store: &dyn Store, row: &Row) -> Result<Condition, StoreError> {
     let mut condition = Condition::Intact;
     if let Some(body) = row.content.body() {
+        let place = body_place(&row.key);
         for nth in 0..body.pieces() {
             match piece(store, PieceOf { place, body, nth }).await {
                 Ok(Some(Piece { checksum: None, .. })) => condition = Condition::UncheckedPieces,
@@ -72,18 +75,21 @@ async fn condition(store: &dyn Store, place: Place, row: &Row) -> Result<Conditi
     Ok(if row.checksum.is_none() { Condition::Unchecked(row.sum()) } else { condition })
 }
 
-/// Reads a piece and checks it. One that is missing or fails is damage if the key's row names it, and otherwise
-/// `None`: a body is deleted soon after its row is replaced.
+/// Reads a piece and checks it. One that is missing or fails is damage if the key's row or a holder names it,
+/// and otherwise `None`: a body is deleted soon after its row is replaced.
 pub async fn piece(store: &dyn Store, at: PieceOf) -> Result<Option<Piece>, StoreError> {
     let read = async || Ok(store.read_piece(at).await?.filter(|piece| at.fits(piece)));
     if let Some(piece) = read().await? {
         return Ok(Some(piece));
     }
-    let row = store.read(vec![at.place]).await?.pop().flatten();
-    let Some(row) = row.filter(|row| row.content.body().is_some_and(|body| body.is_same(at.body))) else {
+    let rows = store.read(places_naming(at.place, at.body.id).into()).await?;
+    let naming =
+        rows.iter().flatten().filter(|row| row.content.body().is_some_and(|body| body.is_same(at.body)));
+    let findings = Vec::from_iter(naming.map(|row| (RowId::of(&row.key), Damage::Pieces(row.ballot))));
+    if findings.is_empty() {
         return Ok(None);
-    };
-    // Both may have arrived since the first read.
-    let damaged = || StoreError::Damaged([(row_id(at.place), Damage::Pieces(row.ballot))].into());
+    }
+    // The row and the piece may have arrived since the first read.
+    let damaged = || StoreError::Damaged(findings.into_iter().collect());
     read().await?.ok_or_else(damaged).map(Some)
 }

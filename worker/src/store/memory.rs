@@ -18,16 +18,15 @@ use parking_lot::Mutex;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::sync::{Changes, DigestEntry, PeerProgress};
 use tercet_common::{
-    Ballot, Body, BodyId, Databases, Epoch, KeyHash, PARTITIONS, PartitionId, Piece, Promise, Row, Term,
-    UnixMillis,
+    Ballot, Body, Databases, Epoch, KeyHash, PARTITIONS, PartitionId, Piece, Promise, Row, Term, UnixMillis,
 };
 use tokio::sync::{Notify, oneshot};
 
 use self::durable::{Durable, Work};
 use super::{
     CommitBatch, CommitOutcome, Conflict, Counts, Damage, DamagedRow, Filling, Identity, ListOptions, Lister,
-    Listing, Loaded, Page, PartitionChange, PartitionRecord, PieceOf, Place, RingRegister, Room, RowId,
-    ScanOptions, Share, Store, StoreError, Stretch, Usage,
+    Listing, Loaded, LooseBody, Page, PartitionChange, PartitionRecord, PieceOf, Place, RingRegister, Room,
+    RowId, ScanOptions, Share, Store, StoreError, Stretch, Usage,
 };
 
 /// A fault to inject into one commit.
@@ -649,14 +648,14 @@ impl Store for MemoryStore {
         Box::pin(async move { self.with(|data| Ok(data.durable.find_body(place, body))) })
     }
 
-    fn loose_bodies(&self) -> BoxFuture<'_, Result<Vec<(Place, BodyId)>, StoreError>> {
+    fn loose_bodies(&self) -> BoxFuture<'_, Result<Vec<LooseBody>, StoreError>> {
         Box::pin(async move { self.with(|data| Ok(data.durable.loose_bodies())) })
     }
 
-    fn drop_body(&self, place: Place, root: BodyId) -> BoxFuture<'_, Result<(), StoreError>> {
+    fn drop_bodies(&self, bodies: Vec<LooseBody>) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async move {
             self.with(|data| {
-                data.durable.drop_body((place, root));
+                bodies.into_iter().for_each(|body| data.durable.drop_body(body));
                 Ok(())
             })
         })

@@ -35,6 +35,7 @@ pub use postgres::examine::{Examined, examine, rebuild_records};
 pub use postgres::inspect::{Inspection, inspect};
 pub use reserve::Reserve;
 pub use tercet_common::RowId;
+use tercet_common::body::{self, Holder};
 use tercet_common::damage::{Condition, Holes};
 use tercet_common::symptom::Symptom;
 use tercet_common::sync::{Changes, DigestEntry, PeerProgress};
@@ -125,10 +126,31 @@ pub type Place = (PartitionId, KeyHash);
 /// The address of one piece of a large value's body ([`tercet_common::body`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PieceOf {
-    /// The place of the row that the value belongs to.
+    /// The place under which the body is stored: see [`body_place`].
     pub place: Place,
     pub body: Body,
     pub nth: u32,
+}
+
+/// Returns the place under which the bodies that a key's row names are stored.
+pub fn body_place(key: &Key) -> Place {
+    let RowId { partition, hash } = body::owner_of(key);
+    (partition, hash)
+}
+
+/// Returns the places of the rows that may name a body: that of its key, and that of its holder.
+pub fn places_naming(place: Place, body: BodyId) -> [Place; 2] {
+    [place, (place.0, Holder { owner: row_id(place), body }.key().hash())]
+}
+
+/// A file of pieces that the row of its key does not name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LooseBody {
+    pub place: Place,
+    /// The id of the first body in the file.
+    pub root: BodyId,
+    /// The number of its pieces that the search has passed, as a measure of the work of deleting it.
+    pub pieces: usize,
 }
 
 impl PieceOf {
@@ -661,8 +683,7 @@ pub trait Store: Send + Sync + 'static {
         limit: usize,
     ) -> BoxFuture<'_, Result<u64, StoreError>>;
     /// Durably stores a piece of a body. Only one with a checksum replaces a stored one.
-    /// [`Store::drop_body`] may delete it until a
-    /// row refers to the body.
+    /// [`Store::drop_bodies`] may delete it until a row refers to the body.
     fn keep_piece(&self, at: PieceOf, piece: Piece) -> BoxFuture<'_, Result<(), StoreError>>;
     /// Reads a piece without checking it, or `None` if it is absent. An inline value can be read as the body
     /// named after its ballot.
@@ -674,12 +695,12 @@ pub trait Store: Send + Sync + 'static {
     /// Looks for a file of the key at `place` that holds the whole of `body`. Returns the body as stored in that
     /// file, which a row may then name, or `None` if there is none.
     fn find_body(&self, place: Place, body: Body) -> BoxFuture<'_, Result<Option<Body>, StoreError>>;
-    /// Lists the body files that no row refers to, each with its key's place and the id of its root body.
+    /// Lists the body files that their keys' rows do not refer to, in the order of their places.
     /// It may wait for steps of the store's [scheduler](Store::scheduler). Cancel-safe.
-    fn loose_bodies(&self) -> BoxFuture<'_, Result<Vec<(Place, BodyId)>, StoreError>>;
-    /// Deletes a body file unless a stored row refers to it. The caller must make sure that no such
-    /// row is committed meanwhile.
-    fn drop_body(&self, place: Place, root: BodyId) -> BoxFuture<'_, Result<(), StoreError>>;
+    fn loose_bodies(&self) -> BoxFuture<'_, Result<Vec<LooseBody>, StoreError>>;
+    /// Deletes those of these body files that neither their key's row nor a holder refers to. The caller must make
+    /// sure that no such row is committed meanwhile.
+    fn drop_bodies(&self, bodies: Vec<LooseBody>) -> BoxFuture<'_, Result<(), StoreError>>;
     /// Saves both versions for inspection; the protocol never reads them. Returns `false` if they
     /// are already saved or the limit is reached.
     fn keep_conflict(&self, conflict: Conflict) -> BoxFuture<'_, Result<bool, StoreError>>;

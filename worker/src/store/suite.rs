@@ -9,17 +9,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
-use tercet_common::body::PIECE_BYTES;
+use tercet_common::body::{Holder, PIECE_BYTES};
 use tercet_common::sync::{Changes, DigestEntry, HighWaterMark, PeerProgress, Position};
 use tercet_common::{
     Ballot, Body, BodyId, Content, DataType, Database, Databases, Epoch, Incarnation, Key, KeyFilter,
-    KeyHash, ListedKey, PartitionId, Promise, Row, Term, UnixMillis, VectorClock, WorkerId,
+    KeyHash, ListedKey, PartitionId, Piece, Promise, Row, Term, UnixMillis, VectorClock, WorkerId,
 };
 
 use super::{
-    CONFLICTS_MAX, CommitBatch, CommitOutcome, Conflict, Count, Counts, ListOptions, Listed, Loaded, Page,
-    PartitionChange, PartitionRecord, PieceOf, RingRegister, RowId, RowOutcome, ScanOptions, Store,
-    StoreError, Stretch, Write, digest_entry, place_of,
+    CONFLICTS_MAX, CommitBatch, CommitOutcome, Conflict, Count, Counts, ListOptions, Listed, Loaded,
+    LooseBody, Page, PartitionChange, PartitionRecord, PieceOf, RingRegister, RowId, RowOutcome, ScanOptions,
+    Store, StoreError, Stretch, Write, body_place, digest_entry, place_of,
 };
 
 /// An empty database for one test of the suite.
@@ -89,6 +89,8 @@ macro_rules! tests {
             leftovers_are_dropped_bit_by_bit
             conflicts_are_saved_once_and_up_to_a_limit
             bodies_lie_in_pieces_until_no_row_names_them
+            a_body_lives_while_its_holder_or_its_key_names_it
+            pieces_that_arrive_together_are_all_stored
             an_inline_value_can_be_read_in_pieces
             a_second_store_is_refused_while_the_first_lives
             a_closed_store_answers_unreachable
@@ -1130,12 +1132,10 @@ pub(crate) async fn conflicts_are_saved_once_and_up_to_a_limit(fixture: &dyn Fix
     assert_eq!(all_pages(&*store, everything()).await, [], "none of it is data");
 }
 
-/// Deletes the body files that no row refers to, and returns how many there were.
+/// Has the store delete the body files that their keys' rows do not name, and returns how many there were.
 pub(crate) async fn drop_loose_bodies(store: &dyn Store) -> usize {
     let loose = store.loose_bodies().await.unwrap();
-    for (place, root) in &loose {
-        store.drop_body(*place, *root).await.unwrap();
-    }
+    store.drop_bodies(loose.clone()).await.unwrap();
     loose.len()
 }
 
@@ -1161,7 +1161,7 @@ pub(crate) async fn bodies_lie_in_pieces_until_no_row_names_them(fixture: &dyn F
     assert_eq!(read_one(&*store, "k").await, Some(large("k", 5, body(1))));
     assert_eq!(read_part(&*store, at(1, 1), 1..3).await.unwrap().unwrap(), "bc");
     assert_eq!(read_part(&*store, at(1, 0), 0..PIECE_BYTES).await.unwrap(), Some(first));
-    store.drop_body(place, body(1).root).await.unwrap();
+    store.drop_bodies(vec![LooseBody { place, root: body(1).root, pieces: 2 }]).await.unwrap();
     assert_eq!(store.find_body(place, body(1)).await, Ok(Some(body(1))), "a row refers to it");
     assert_eq!(drop_loose_bodies(&*store).await, 1);
     assert_eq!(read_part(&*store, at(2, 1), 0..3).await.unwrap(), None);
@@ -1170,6 +1170,48 @@ pub(crate) async fn bodies_lie_in_pieces_until_no_row_names_them(fixture: &dyn F
     changed(&*store, PartitionChange::none(place.0)).await;
     assert_eq!(drop_loose_bodies(&*store).await, 1);
     assert_eq!(store.find_body(place, body(1)).await, Ok(None));
+}
+
+pub(crate) async fn a_body_lives_while_its_holder_or_its_key_names_it(fixture: &dyn Fixture) {
+    let (store, _) = opened(fixture).await;
+    let (key, body) = (row("k", 0, "").key, |seq| Body::new(BodyId::new(OWNER, seq), 3));
+    let holder = |seq| Holder { owner: RowId::of(&key), body: body(seq).id }.key();
+    let place = body_place(&holder(1));
+    let survivors = async || {
+        // A small row may take a while to reach the table. A change waits for that.
+        changed(&*store, PartitionChange::none(place.0)).await;
+        drop_loose_bodies(&*store).await;
+        let mut found = Vec::new();
+        for seq in 1..=3 {
+            found.extend(store.find_body(place, body(seq)).await.unwrap().map(|_| seq));
+        }
+        found
+    };
+    for seq in 1..=3 {
+        let at = PieceOf { place, body: body(seq), nth: 0 };
+        store.keep_piece(at, Bytes::from_static(b"abc").into()).await.unwrap();
+    }
+    put(&*store, [1, 2].map(|seq| Row { key: holder(seq), ..large("k", seq, body(seq)) })).await;
+    assert_eq!(survivors().await, [1, 2]);
+    put(&*store, [large("k", 5, body(2))]).await;
+    assert_eq!(survivors().await, [1, 2]);
+    put(&*store, [1, 2].map(|seq| Row { key: holder(seq), ..tombstone("k", 5 + seq) })).await;
+    assert_eq!(survivors().await, [2]);
+}
+
+pub(crate) async fn pieces_that_arrive_together_are_all_stored(fixture: &dyn Fixture) {
+    let (store, _) = opened(fixture).await;
+    let place = place_of(&row("k", 0, ""));
+    let at = |seq| PieceOf { place, body: Body::new(BodyId::new(OWNER, seq), 100_000), nth: 0 };
+    let piece = |seq| Piece::new(place.1, at(seq).body.id, 0, vec![seq as u8; 100_000].into());
+    // Each piece comes twice, and once without its checksum.
+    let all = (1..=10).flat_map(|seq| [(seq, piece(seq).data.into()), (seq, piece(seq))]);
+    assert!(
+        join_all(all.map(|(seq, piece)| store.keep_piece(at(seq), piece))).await.iter().all(Result::is_ok)
+    );
+    for seq in 1..=10 {
+        assert!(store.read_piece(at(seq)).await == Ok(Some(piece(seq))), "{seq}");
+    }
 }
 
 pub(crate) async fn an_inline_value_can_be_read_in_pieces(fixture: &dyn Fixture) {

@@ -9,14 +9,14 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tercet_common::sync::{Changes, DigestEntry, HighWaterMark, PeerProgress};
 use tercet_common::{
-    Body, BodyId, Database, KeyHash, ListedKey, PARTITIONS, PartitionId, Piece, Promise, Row, UnixMillis,
+    Body, Database, KeyHash, ListedKey, PARTITIONS, PartitionId, Piece, Promise, Row, UnixMillis,
 };
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::store::{
     CommitBatch, CommitOutcome, Conflict, Count, Counts, Identity, ListOptions, Listed, Listing, Loaded,
-    Page, PartitionChange, PartitionRecord, PieceOf, Place, RingRegister, RowId, RowOutcome, ScanOptions,
-    Share, Store, StoreError, Stretch, Usage, Write,
+    LooseBody, Page, PartitionChange, PartitionRecord, PieceOf, Place, RingRegister, RowId, RowOutcome,
+    ScanOptions, Share, Store, StoreError, Stretch, Usage, Write,
 };
 
 /// The outcome of the next commit.
@@ -265,11 +265,11 @@ impl Store for ScriptedStore {
         async { Err(unscripted()) }.boxed()
     }
 
-    fn loose_bodies(&self) -> BoxFuture<'_, Result<Vec<(Place, BodyId)>, StoreError>> {
+    fn loose_bodies(&self) -> BoxFuture<'_, Result<Vec<LooseBody>, StoreError>> {
         async { Ok(Vec::new()) }.boxed()
     }
 
-    fn drop_body(&self, _: Place, _: BodyId) -> BoxFuture<'_, Result<(), StoreError>> {
+    fn drop_bodies(&self, _: Vec<LooseBody>) -> BoxFuture<'_, Result<(), StoreError>> {
         async { Err(unscripted()) }.boxed()
     }
 

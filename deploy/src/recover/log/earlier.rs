@@ -24,12 +24,12 @@ impl Log<'_> {
     /// Adds to the amendment the writes that only the log of outdated disks has. `newest` has the steps of the log that
     /// stays: those before its gap, and those behind it.
     pub(super) async fn rescue_earlier_steps(&mut self, newest: [&Steps; 2]) -> anyhow::Result<()> {
-        // A value whose overflow row is lost replaces nothing.
+        // A value whose holder is lost replaces nothing.
         let mut usable = newest[0].clone();
         for (key, steps) in newest[0] {
-            if let Some((_, Redo::Overflow { name, .. })) = steps.first()
+            if let Some((_, Redo::Apart { name, .. })) = steps.first()
                 && !self.amendment.replayed.contains_key(key)
-                && self.overflow_row(name).await?.is_none()
+                && self.named_row(name).await?.is_none()
             {
                 usable.remove(key);
             }

@@ -4,6 +4,8 @@ use std::fs::File;
 use std::process::ExitCode;
 
 use clap::Parser;
+use tercet_common::body::Holder;
+use tercet_common::{DataType, RowId};
 use tercet_coordinator::Coordinator;
 use tercet_coordinator::memory::MemoryEngine;
 use tercet_core::transactions::names;
@@ -426,16 +428,33 @@ async fn changes_of_users_and_functions_that_only_an_earlier_log_has_are_named()
     }
 }
 
-/// Disk 2 was too full for the repair of the overflow row, and has collected tombstones all the same.
+/// Disk 2 was too full for the repair of the holder, and has collected tombstones all the same.
 #[tokio::test]
-async fn a_large_logged_value_is_replayed_although_a_later_disk_lacks_its_overflow_row() {
-    let (mut rig, name) = (Rig::new(3).await, key("{t}row").within(Database::OVERFLOW_ROWS));
+async fn a_large_logged_value_is_replayed_although_a_later_disk_lacks_its_holder() {
+    let (mut rig, name) = (Rig::new(3).await, key("{t}row").within(Database::LOG_PARTS));
     rig.put_head(ALL, 0).await;
     rig.put(&[0, 1], name.clone(), 1, text("large")).await;
     rig.put_batch(ALL, 0, vec![step("k", Action::OverflowRow(name.bytes()))]).await;
     rig.collect(&[2], "t", 5).await;
     rig.finish().await;
     assert_eq!((rig.is_void("k"), rig.get(&name)), (false, Some(text("large"))));
+}
+
+#[tokio::test]
+async fn the_body_of_a_logged_value_reaches_every_disk_with_its_holder() {
+    let (mut rig, body) = (Rig::new(3).await, Body::new(BodyId::new(Incarnation(7), 1), 3));
+    let holder = Holder { owner: RowId::of(&key("{t}k")), body: body.id }.key();
+    let large = Content::Large { data_type: DataType::String, body, expires_at: None };
+    let at = PieceOf { place: tercet_worker::store::body_place(&holder), body, nth: 0 };
+    rig.put_head(ALL, 0).await;
+    rig.disk(0).await.store.keep_piece(at, Piece::new(at.place.1, body.id, 0, "abc".into())).await.unwrap();
+    rig.put(&[0], holder.clone(), 1, large.clone()).await;
+    rig.put_batch(ALL, 0, vec![step("{t}k", Action::OverflowRow(holder.bytes()))]).await;
+    rig.finish().await;
+    assert_eq!((rig.is_void("{t}k"), rig.get(&holder)), (false, Some(large)));
+    for nth in 0..3 {
+        assert_eq!(rig.disk(nth).await.store.find_body(at.place, body).await, Ok(Some(body)));
+    }
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
+use tercet_common::body::INLINE_BYTES_MAX;
 use tercet_common::{Content, Database, Key, KeyHash, PartitionId, RowId, UnixMillis};
 use tercet_core::op::{OpError, ReadLevel};
 use tercet_core::transactions::names::{self, Names};
@@ -178,7 +179,15 @@ impl Shipper {
     }
 
     async fn copy(&self, writer: &mut Writer<'_>, keys: Vec<Key>, level: ReadLevel) -> anyhow::Result<()> {
-        let read = |key: Key| async move { (self.source.read(key.clone(), level, false).await, key) };
+        let read = |key: Key| async move {
+            match self.source.read(key.clone(), level, false).await {
+                // Longer bodies are fetched one at a time, below.
+                Ok(Some(Content::Large { body, .. })) if body.len <= INLINE_BYTES_MAX as u64 => {
+                    (self.source.read(key.clone(), ReadLevel::Quorum, true).await, key)
+                }
+                found => (found, key),
+            }
+        };
         let mut reads = stream::iter(keys).map(read).buffered(READS_AT_ONCE);
         while let Some((mut found, key)) = reads.next().await {
             if matches!(found, Ok(Some(Content::Large { .. })) | Err(_)) {

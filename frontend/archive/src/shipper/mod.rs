@@ -95,7 +95,7 @@ pub trait Source: Send + Sync {
     /// Whether the workers' disks are so full that the data must not grow.
     fn are_disks_short(&self) -> bool;
 
-    /// Reads a key of the spool or an overflow row, however busy clients keep the frontend. Success
+    /// Reads a key of the spool or the holder of a logged value, however busy clients keep the frontend. Success
     /// proves that the frontend was still active.
     fn get(&self, key: Key) -> Answer<'_, Option<Content>>;
 

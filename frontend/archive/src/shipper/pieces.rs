@@ -44,7 +44,7 @@ impl Pieces {
                     Err(_) => (Kind::Damaged, None, Bytes::new(), expires_at),
                 }
             }
-            Some(Redo::Put(Content::Large { .. }) | Redo::Overflow { .. }) | None => {
+            Some(Redo::Put(Content::Large { .. }) | Redo::Apart { .. }) | None => {
                 (Kind::Damaged, None, Bytes::new(), None)
             }
         };

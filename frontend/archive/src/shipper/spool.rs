@@ -40,7 +40,7 @@ pub(super) const FRAMES_AT_ONCE: usize = 4;
 /// than [`FRAMES_AT_ONCE`] full ones.
 const SMALL_FRAMES_AT_ONCE: usize = 16;
 const DELETED_AT_ONCE: usize = 64;
-/// The number of attempts to read the pages of a new value for the spool, before its readers get a gap. It is
+/// The number of attempts to read the pages or the body of a new value for the spool, before its readers get a gap. It is
 /// small, because checkpoints wait meanwhile.
 const PAGE_ATTEMPTS: usize = 4;
 const PAGE_RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -478,10 +478,9 @@ impl Shipper {
 
     pub(super) async fn with_bytes(&self, redo: Redo) -> anyhow::Result<Redo> {
         match redo {
-            Redo::Overflow { name, expires_at, .. } => match self.get_content(name).await {
-                Some(content) => Ok(Redo::Put(content.expiring(expires_at))),
-                None => bail!("an attachment of the transaction log is lost"),
-            },
+            Redo::Apart { name, expires_at, .. } => {
+                Ok(Redo::Put(self.held_value(name).await?.expiring(expires_at)))
+            }
             Redo::Put(content) if content.data_len() as u64 > self.settings.backlog_bytes_max => {
                 bail!("a new value is larger than `archive-backlog-bytes`")
             }
@@ -489,14 +488,30 @@ impl Shipper {
         }
     }
 
+    /// Reads a logged value through its holder, whose partition may lack a quorum while the log has one.
+    async fn held_value(&self, holder: Key) -> anyhow::Result<Content> {
+        for _ in 0..PAGE_ATTEMPTS {
+            match self.source.get(holder.clone()).await {
+                Ok(Some(content)) => return Ok(content),
+                Ok(None) | Err(OpError::Damaged) => bail!("an attachment of the transaction log is lost"),
+                Err(_) => self.pause_between_attempts().await,
+            }
+        }
+        bail!("an attachment of the transaction log could not be read")
+    }
+
+    async fn pause_between_attempts(&self) {
+        // An outage of the log's own partition does not count.
+        self.get(self.names.spool(INDEX)).await;
+        sleep(PAGE_RETRY_AFTER).await;
+    }
+
     async fn next_piece(&self, pieces: &mut Pieces) -> anyhow::Result<Option<Record>> {
         for _ in 0..PAGE_ATTEMPTS {
             if let Ok(record) = pieces.next().await {
                 return Ok(record);
             }
-            // An outage of the log's own partition does not count.
-            self.get(self.names.spool(INDEX)).await;
-            sleep(PAGE_RETRY_AFTER).await;
+            self.pause_between_attempts().await;
         }
         bail!("the pages of a new value could not be read")
     }

@@ -50,6 +50,8 @@ pub(super) struct State {
     pub(super) before_listing: Option<fn(&mut Self) -> bool>,
     pub(super) next_put_panics: bool,
     pub(super) are_disks_short: bool,
+    /// A key whose partition has no quorum.
+    pub(super) unreadable: Option<Key>,
 }
 
 impl State {
@@ -122,6 +124,9 @@ impl Source for Mutex<State> {
     }
 
     fn get(&self, key: Key) -> Answer<'_, Option<Content>> {
+        if self.lock().unreadable.as_ref() == Some(&key) {
+            return Box::pin(ready(Err(OpError::ReadUnavailable)));
+        }
         Box::pin(ready(Ok(self
             .lock()
             .keys

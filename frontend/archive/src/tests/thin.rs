@@ -180,20 +180,38 @@ async fn a_thin_frame_whose_data_is_lost_makes_a_gap_and_leaves_the_earlier_mome
 }
 
 #[tokio::test]
-async fn a_successor_fills_a_thin_frame_from_an_overflow_row() {
+async fn a_successor_fills_a_thin_frame_from_a_holder() {
     let dir = tempdir().unwrap();
     let cluster = Cluster::start(dir.path()).await;
     let mark = cluster.set("k", 6 * VALUE_BYTES);
     cluster.checkpoint(false).await;
     {
-        let (mut state, name) = (cluster.state.lock(), key("row").within(Database::OVERFLOW_ROWS));
+        let (mut state, name) = (cluster.state.lock(), key("row").within(Database::LOG_PARTS));
         let value = state.keys[&key("k")].clone();
         state.keys.insert(name.clone(), value);
-        state.log.last_mut().unwrap().2 = Redo::Overflow { name, content: None, expires_at: None };
+        state.log.last_mut().unwrap().2 = Redo::Apart { name, content: None, expires_at: None };
     }
     let cluster = cluster.successor();
     cluster.shipper.upload().await.unwrap();
     cluster.expect(&mark).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_holder_without_a_quorum_makes_a_gap_instead_of_holding_up_the_log() {
+    let dir = tempdir().unwrap();
+    let cluster = Cluster::start(dir.path()).await;
+    cluster.set("k", 6 * VALUE_BYTES);
+    {
+        let (mut state, name) = (cluster.state.lock(), key("row").within(Database::LOG_PARTS));
+        state.unreadable = Some(name.clone());
+        state.log.last_mut().unwrap().2 = Redo::Apart { name, content: None, expires_at: None };
+    }
+    let cluster = cluster.successor();
+    cluster.settle().await;
+    let after = cluster.set("later", 10);
+    cluster.settle().await;
+    cluster.expect(&after).await;
+    assert_eq!(spans(dir.path()).await, 2);
 }
 
 #[tokio::test]

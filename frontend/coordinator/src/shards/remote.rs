@@ -137,8 +137,11 @@ pub async fn serve_read(shards: Option<Arc<Shards>>, request: ReadRequest) -> Re
     let key =
         Key::new(database_from_wire(request.database).map_err(malformed)?, request.key).map_err(malformed)?;
     let guard = enter(shards, key.partition()).ok_or_else(|| failed(OpError::OtherShard))?;
-    let found = guard.coordinator().read_stored(key, request.whole).await.map_err(failed)?;
-    let Some(Found { row, source }) = found else { return Ok(ReadReply::default()) };
+    let found = match request.whole {
+        true => guard.coordinator().read_stored(key, true).await,
+        false => guard.coordinator().read_up_to(key, request.small_bytes_max as usize).await,
+    };
+    let Some(Found { row, source }) = found.map_err(failed)? else { return Ok(ReadReply::default()) };
     let headroom = &guard.coordinator().hub().memory().headroom;
     let row = match (request.whole, row.content.data_type()) {
         (false, _) if row.content.data_len() <= request.small_bytes_max as usize => {

@@ -22,6 +22,8 @@ const PAGE_BYTES: usize = 32 * 1024 * 1024;
 /// The number of concurrent reads for a page of a snapshot. Each brings at most a megabyte, because larger values
 /// are fetched one at a time.
 const READS_AT_ONCE: usize = 128;
+/// The most large values that a page fetches at once.
+const BODIES_AT_ONCE: usize = 4;
 /// A scan that brings fewer values than this saves too few reads to be continued.
 const SCANNED_ROWS_MIN: usize = 64;
 /// About this many rows can be scanned for the cost of reading one key. A scan brings every row of its range, so it
@@ -172,17 +174,26 @@ async fn live_rows(
         }
     });
     let mut reads = reads.buffered(READS_AT_ONCE);
-    let (mut rows, mut bytes) = (Vec::new(), 0);
+    let (mut outlines, mut bytes, mut stopped_at) = (Vec::new(), 0, None);
     while let Some(row) = reads.try_next().await? {
         let Some(row) = row else { continue };
         if bytes >= bytes_max {
-            return Ok((rows, Some(place_of(&coordinator.listing_numbering(), &row.key))));
+            stopped_at = Some(place_of(&coordinator.listing_numbering(), &row.key));
+            break;
         }
         bytes += row.content.data_len();
-        match row.content.body() {
-            Some(_) => rows.extend(coordinator.get(row.key.clone()).await?),
-            None => rows.push(row),
-        }
+        outlines.push(row);
+    }
+    let fetches = stream::iter(outlines).map(|row| async move {
+        if row.content.body().is_some() { coordinator.get(row.key.clone()).await } else { Ok(Some(row)) }
+    });
+    let rows = fetches
+        .buffered(BODIES_AT_ONCE)
+        .try_filter_map(|row| std::future::ready(Ok(row)))
+        .try_collect()
+        .await?;
+    if stopped_at.is_some() {
+        return Ok((rows, stopped_at));
     }
     let next_database = match database.get() + 1 {
         next if next < coordinator.databases() && coordinator.shards().is_none() => Database::new(next),

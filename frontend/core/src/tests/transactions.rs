@@ -3,6 +3,7 @@
 mod closing;
 mod exits;
 mod expiry;
+mod holders;
 mod listings;
 mod optional;
 mod order;

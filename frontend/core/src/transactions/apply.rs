@@ -2,12 +2,13 @@
 //!
 //! The steps of one segment are merged as they are logged. Once they are durable, all of them are applied
 //! with one put, usually for a checkpoint. A key that was recovered from a predecessor's log may first need
-//! its exit marker and its overflow row read.
+//! its exit marker and the holder of its value read.
 
 use std::sync::Arc;
 
+use tercet_common::body::Holder;
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::{Ballot, Key, Row, VectorClock};
+use tercet_common::{Ballot, Content, DataType, Key, Row, VectorClock};
 
 use super::exit::{self, Marker};
 use super::operations::{Purpose, Write};
@@ -16,6 +17,22 @@ use super::working_set::{Entry, EntryId, LoadFailure, Logged, LoggedStep, Versio
 use super::{Cores, TICK, Transactions, names};
 use crate::op::{CommitError, Written};
 use crate::rare::Branch;
+
+/// Returns the put that has a key's row name the body of this step, if the step is a string with a holder.
+fn put_of_held(step: &LoggedStep) -> Option<Write> {
+    match &step.redo {
+        Redo::Apart {
+            name,
+            content: Some(Content::Value { data_type: DataType::String, data, expires_at }),
+            ..
+        } => Some(Write::PutHeld {
+            data: data.clone(),
+            body: Holder::parse(name)?.body,
+            expires_at: *expires_at,
+        }),
+        _ => None,
+    }
+}
 
 impl Entry {
     /// Returns the next read or put that is needed to apply the key's steps up to the position `durable`, or
@@ -48,15 +65,21 @@ impl Entry {
             }
             _ => (steps, None),
         };
+        // A recovered value is uploaded anew, which does not depend on the state of its holder. Tercet's own records
+        // are rare, and their readers expect them in their rows.
+        let may_share = !self.is_recovered() && !self.key.database().is_hidden();
+        if let Some(write) = steps.last().filter(|_| may_share).and_then(put_of_held) {
+            return put(write);
+        }
         let whole = steps.iter().rposition(|step| step.result.is_some() || step.redo.replaces());
         let (mut base, mut edits, mut expires_at) = (None, Vec::new(), None);
         for step in &steps[whole.unwrap_or(0)..] {
             match (&step.result, &step.redo) {
                 (Some(row), _) => base = Some(row.content.clone()),
-                (_, Redo::Put(content) | Redo::Overflow { content: Some(content), .. }) => {
+                (_, Redo::Put(content) | Redo::Apart { content: Some(content), .. }) => {
                     base = Some(content.clone())
                 }
-                (_, Redo::Overflow { name, .. }) => return read(name.clone(), Purpose::OverflowRow(at)),
+                (_, Redo::Apart { name, .. }) => return read(name.clone(), Purpose::ReadHolder(at)),
                 (_, Redo::Edit { edits: more, expires_at: next }) => {
                     edits.extend_from_slice(more);
                     expires_at = *next;
@@ -141,13 +164,13 @@ impl Transactions {
         entry
     }
 
-    pub(super) fn overflow_row_read(&mut self, at: EntryId, row: Result<Option<Arc<Row>>, CommitError>) {
+    pub(super) fn holder_read(&mut self, at: EntryId, row: Result<Option<Arc<Row>>, CommitError>) {
         // Recovery keeps no step ahead of a whole value.
         let redo = &mut self.apply_ended(at, row.is_ok()).steps[0].redo;
-        let (Ok(row), Redo::Overflow { content, expires_at, .. }) = (row, &mut *redo) else { return };
+        let (Ok(row), Redo::Apart { content, expires_at, .. }) = (row, &mut *redo) else { return };
         match row {
             Some(row) => *content = Some(row.content.expiring(*expires_at)),
-            // An overflow row is deleted only after it has been applied.
+            // A holder is deleted only after its value has been applied.
             None => *redo = Redo::Edit { edits: Vec::new(), expires_at: *expires_at },
         }
     }

@@ -36,7 +36,7 @@ pub(super) struct Segment {
     pub(super) number: u64,
     /// The entries of the keys that the segment names. Every entry whose last segment this is appears here.
     pub(super) keys: Vec<EntryId>,
-    /// Overflow rows and exit markers, to be deleted when the segment is trimmed.
+    /// Holders, parts and exit markers, to be deleted when the segment is trimmed.
     pub(super) hidden_keys: Vec<Key>,
     /// The paged versions whose roots the segment names. Holding them pins their pages, which a replay would
     /// need.
@@ -328,7 +328,7 @@ impl Transactions {
             if !mutants::on(Mutant::TrimWithoutCarry) {
                 step.redo.encode(&entry.key, Some(step.position), &mut records);
             }
-            if let Redo::Overflow { name, .. } = &step.redo {
+            if let Redo::Apart { name, .. } = &step.redo {
                 self.segment
                     .hidden_keys
                     .extend(checkpoint.segment.hidden_keys.extract_if(.., |other| other == name));

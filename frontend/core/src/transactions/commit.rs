@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use hashbrown::HashSet;
 use smallvec::SmallVec;
+use tercet_common::body::Holder;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::value::EDITS_BYTES_MAX;
-use tercet_common::{Content, Key, Row};
+use tercet_common::{Content, Key, Row, RowId};
 
 use super::answers::Waiting;
 use super::expiry::expiry_of_deleted;
@@ -91,7 +92,8 @@ pub(super) struct Commit {
     /// Records that name the parts stored so far, and the records that follow them.
     parts: Vec<u8>,
     records: Vec<u8>,
-    overflow_rows: Vec<Key>,
+    /// The holders and parts that the records name.
+    named_rows: Vec<Key>,
     roots: Vec<Arc<Row>>,
     weight: usize,
     puts: usize,
@@ -158,7 +160,7 @@ impl Transactions {
             is_squashed: transaction.optional.is_some(),
             _unplaced: unplaced,
             parts: Vec::new(),
-            overflow_rows: Vec::new(),
+            named_rows: Vec::new(),
             roots: Vec::new(),
             weight: 0,
             puts: 0,
@@ -214,7 +216,7 @@ impl Transactions {
             (Some(CommitError::Failed(OpError::Uncertain)), false) => Err(OpError::NotTaken.into()),
             (Some(error), _) => Err(error),
         };
-        commit.overflow_rows.into_iter().for_each(|name| self.delete(cores, name));
+        commit.named_rows.into_iter().for_each(|name| self.delete(cores, name));
         self.finish(cores, id, outcome);
     }
 
@@ -302,8 +304,9 @@ impl Transactions {
             }
             None => {
                 commit.check_may_wait()?;
-                let name = self.put_overflow_row(cores, id, commit, content.expiring(None));
-                Redo::Overflow { name, content: Some(content.clone()), expires_at }
+                let name = self.holder_for(cores, &key);
+                self.put_named_row(cores, id, commit, name.clone(), content.expiring(None));
+                Redo::Apart { name, content: Some(content.clone()), expires_at }
             }
         };
         redo.encode(&key, None, &mut commit.records);
@@ -313,8 +316,9 @@ impl Transactions {
         if commit.records.len() > self.limits.batch_max {
             commit.check_may_wait()?;
             let part = Content::string(std::mem::take(&mut commit.records), None);
-            let name = self.put_overflow_row(cores, id, commit, part);
+            let name = self.names.part(self.me, self.next_own_id());
             record::encode_part(&name, &mut commit.parts);
+            self.put_named_row(cores, id, commit, name, part);
         }
         if !redo.replaces() && has_bytes && paged.is_none() && len <= self.limits.carried_whole_max {
             redo = Redo::Put(content.clone());
@@ -323,19 +327,32 @@ impl Transactions {
         Ok(())
     }
 
-    /// Stores content under a hidden key of its own, and returns that key.
-    fn put_overflow_row(
+    /// Says whether all workers keep a body for its [`Holder`]. They are taken not to at the start.
+    pub fn use_holders(&mut self, workers_know_them: bool) {
+        self.workers_know_holders = workers_know_them;
+    }
+
+    /// Returns the name of a new hidden row for a large value of `key`. Until all workers know holders, that is a row
+    /// beside the log which has the bytes itself, as a part does.
+    fn holder_for(&mut self, cores: &mut impl Cores, key: &Key) -> Key {
+        if !self.workers_know_holders {
+            return self.names.part(self.me, self.next_own_id());
+        }
+        Holder { owner: RowId::of(key), body: cores.with(key.partition(), |core| core.next_body_id()) }.key()
+    }
+
+    /// Stores a holder or a part, which the commit's batch is to name.
+    fn put_named_row(
         &mut self,
         cores: &mut impl Cores,
         id: TransactionId,
         commit: &mut Commit,
+        name: Key,
         content: Content,
-    ) -> Key {
-        let name = self.names.overflow_row(self.me, self.next_own_id());
+    ) {
         commit.weight += content.data_len();
-        commit.overflow_rows.push(name.clone());
-        self.put_for(cores, id, commit, name.clone(), Write::Put(content));
-        name
+        commit.named_rows.push(name.clone());
+        self.put_for(cores, id, commit, name, Write::Put(content));
     }
 
     fn put_for(
@@ -387,12 +404,12 @@ impl Transactions {
     /// at once, because a batch counts only together with all before it.
     fn log_commit(&mut self, id: TransactionId, commit: Commit) {
         let Some(mut transaction) = self.open.remove(&id) else { return };
-        let Commit { staged, tapped, parts, mut records, overflow_rows, roots, weight, .. } = commit;
+        let Commit { staged, tapped, parts, mut records, named_rows, roots, weight, .. } = commit;
         records.extend_from_slice(&parts);
         self.make_room_in_tap(&tapped);
         self.tap_changes(self.log.open_position(), tapped, transaction.wall);
         let position = self.append(&records, weight + staged.len() * size_of::<Row>());
-        self.segment.hidden_keys.extend(overflow_rows);
+        self.segment.hidden_keys.extend(named_rows);
         if !mutants::on(Mutant::LoggedRootUnpinned) {
             self.segment.roots.extend(roots);
         }

@@ -182,7 +182,7 @@ pub struct LogLimits {
     pub whole_collection_max: usize,
     /// The step of a larger value keeps its edits, in case it has to be logged again.
     pub carried_whole_max: usize,
-    /// A larger value is stored as an overflow row.
+    /// A larger value is stored as a body, and the log names its holder.
     pub inline_value_max: usize,
     /// A batch takes no further transaction once it has this size. A larger transaction is stored
     /// in parts.
@@ -285,7 +285,7 @@ pub struct Transactions {
     unlocking: Vec<Unlock>,
     /// The walks over the logged keys that go on in the next turn.
     walks: VecDeque<Walk>,
-    /// Numbers single operations, overflow rows and rounds of probes.
+    /// Numbers single operations, parts and rounds of probes.
     last_own_id: u64,
     /// `None` once the previous frontend's log has been taken over. No transaction is open until then.
     recovery: Option<Recovery>,
@@ -295,6 +295,8 @@ pub struct Transactions {
     checkpoint: Option<Checkpoint>,
     /// The last argument of [`Self::limit_checkpoints`].
     checkpoint_window: Option<f64>,
+    /// The last argument of [`Self::use_holders`].
+    workers_know_holders: bool,
     answers: Answers,
     barriers: Barriers,
     /// Present while the spool has readers: the archive, or second sites.
@@ -335,6 +337,7 @@ impl Transactions {
             segment: Segment::default(),
             checkpoint: None,
             checkpoint_window: None,
+            workers_know_holders: false,
             answers: Answers::default(),
             barriers: Barriers::default(),
             tap: None,

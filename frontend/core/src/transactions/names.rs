@@ -2,6 +2,7 @@
 
 use std::sync::LazyLock;
 
+use tercet_common::body::Holder;
 use tercet_common::{Database, Incarnation, Key, PARTITIONS, PartitionId, Partitions};
 
 /// A hash tag of partition 0.
@@ -40,7 +41,7 @@ impl std::fmt::Display for Names {
 impl Names {
     pub const UNSHARDED: Self = Self { partitions: Partitions::ALL };
 
-    /// Holds the log and all overflow rows.
+    /// The partition that holds the log and its parts.
     pub const fn partition(self) -> PartitionId {
         self.partitions.first
     }
@@ -87,16 +88,20 @@ impl Names {
         key(Database::TRANSACTIONS, format!("{self}spool.{name}"))
     }
 
-    fn overflow_row_prefix(self, owner: Incarnation) -> String {
-        format!("{self}{:x}.", owner.0)
+    fn part_prefix(self, writer: Incarnation) -> String {
+        format!("{self}{:x}.", writer.0)
     }
 
-    pub(super) fn overflow_row(self, owner: Incarnation, number: u64) -> Key {
-        key(Database::OVERFLOW_ROWS, format!("{}{number:x}", self.overflow_row_prefix(owner)))
+    pub(super) fn part(self, writer: Incarnation, number: u64) -> Key {
+        key(Database::LOG_PARTS, format!("{}{number:x}", self.part_prefix(writer)))
     }
 
-    pub fn is_overflow_row_of(self, key: &Key, owner: Incarnation) -> bool {
-        key.as_bytes().starts_with(self.overflow_row_prefix(owner).as_bytes())
+    /// Whether this frontend has written this part or holder.
+    pub fn is_written_by(self, key: &Key, writer: Incarnation) -> bool {
+        match Holder::parse(key) {
+            Some(holder) => holder.body.incarnation == writer,
+            None => key.as_bytes().starts_with(self.part_prefix(writer).as_bytes()),
+        }
     }
 }
 
@@ -211,12 +216,14 @@ pub fn is_probe(key: &Key) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use tercet_common::{BodyId, RowId};
+
     use super::*;
 
     #[test]
     fn names_lead_to_their_partitions() {
         for names in (1..=3).flat_map(Partitions::split).map(|partitions| Names { partitions }) {
-            let keys = [names.head(), names.slot(3, 7), names.overflow_row(Incarnation(7), 1)];
+            let keys = [names.head(), names.slot(3, 7), names.part(Incarnation(7), 1)];
             assert_eq!(keys.map(|name| name.partition()), [names.partition(); 3]);
         }
         assert!(PartitionId::all().all(|id| exit_marker(&probe(id, 0)).partition() == id));
@@ -235,12 +242,11 @@ mod tests {
     }
 
     #[test]
-    fn an_overflow_row_belongs_to_one_incarnation() {
-        let names = Names::UNSHARDED;
-        let name = names.overflow_row(Incarnation(0x71), 1);
-        assert!(
-            names.is_overflow_row_of(&name, Incarnation(0x71))
-                && !names.is_overflow_row_of(&name, Incarnation(7))
-        );
+    fn a_part_or_a_holder_belongs_to_one_incarnation() {
+        let (names, writer) = (Names::UNSHARDED, Incarnation(0x71));
+        let holder = Holder { owner: RowId::of(&users()), body: BodyId::new(writer, 1) };
+        for name in [names.part(writer, 1), holder.key()] {
+            assert!(names.is_written_by(&name, writer) && !names.is_written_by(&name, Incarnation(7)));
+        }
     }
 }

@@ -5,7 +5,8 @@
 
 use std::sync::Arc;
 
-use tercet_common::{Ballot, Content, DataType, Key, PartitionId, Row, UnixMillis};
+use bytes::Bytes;
+use tercet_common::{Ballot, Body, BodyId, Content, DataType, Key, PartitionId, Row, UnixMillis};
 
 use super::log::BatchNumber;
 use super::record::Position;
@@ -27,12 +28,12 @@ pub(super) enum Purpose {
     Head,
     Batch(BatchNumber),
     Load(EntryId),
-    /// A put that this transaction's commit waits for: a seal, an overflow row or a direct put of its key.
+    /// A put that this transaction's commit waits for: a seal, a holder, a part or a direct put of its key.
     Commit(TransactionId),
     Pages(TransactionId),
     /// The put of a key's steps up to this position, or of the marker that voids them.
     Apply(EntryId, Position),
-    OverflowRow(EntryId),
+    ReadHolder(EntryId),
     ReadMarker(EntryId),
     /// A read that proves that this frontend is still active, for the round of probes with this id.
     Probe(u64),
@@ -46,6 +47,12 @@ pub(super) enum Write {
         whole: bool,
     },
     Put(Content),
+    /// Puts a string whose bytes the replicas have in this body of the key, which a holder keeps alive.
+    PutHeld {
+        data: Bytes,
+        body: BodyId,
+        expires_at: Option<UnixMillis>,
+    },
     /// Applies logged edits and an expiry to the key. A version at or above the ballot `unless` has these
     /// edits already, and is only put again.
     Edit {
@@ -87,6 +94,7 @@ impl Update for Operation {
                 return Change::Keep;
             }
             (Write::Put(content), _) => Some(content.clone()),
+            (Write::PutHeld { data, expires_at, .. }, _) => Some(Content::string(data.clone(), *expires_at)),
             // An earlier attempt has got this far.
             (Write::Quarantine(steps), Some(Row { content, .. }))
                 if content.is_quarantined() && content.inline_data().ends_with(steps) =>
@@ -126,7 +134,7 @@ impl Update for Operation {
         match &self.write {
             Write::Nothing { whole } => *whole,
             Write::Quarantine(_) => true,
-            Write::Put(_) | Write::Edit { base: Some(_), .. } => false,
+            Write::Put(_) | Write::PutHeld { .. } | Write::Edit { base: Some(_), .. } => false,
             Write::Edit { edits, .. } => !edits.is_empty(),
             // Otherwise the core would close the collection.
             Write::Seal { is_open, .. } => *is_open,
@@ -135,6 +143,11 @@ impl Update for Operation {
 
     fn is_replay(&self) -> bool {
         true
+    }
+
+    fn uploaded(&self) -> Option<(&Bytes, Body)> {
+        let Write::PutHeld { data, body, .. } = &self.write else { return None };
+        Some((data, Body::new(*body, data.len() as u64)))
     }
 
     fn is_upkeep(&self) -> bool {
@@ -166,7 +179,8 @@ impl Transactions {
     }
 
     pub(super) fn operation(&self, key: Key, write: Write, purpose: Purpose) -> WriteOp {
-        let blind = matches!(write, Write::Put(_) | Write::Edit { base: Some(_), .. });
+        let blind =
+            matches!(write, Write::Put(_) | Write::PutHeld { .. } | Write::Edit { base: Some(_), .. });
         let is_upkeep = match purpose {
             Purpose::Apply(at, _) => self.is_put_yielding(at),
             Purpose::Cleanup => self.checkpoint_steps().is_some(),
@@ -225,7 +239,7 @@ impl Transactions {
             Purpose::Load(at) => self.loaded(cores, at, result.map(|_| row)),
             Purpose::Commit(id) => self.commit_put_ended(cores, id, result),
             Purpose::Apply(at, upto) => self.applied(at, upto, result),
-            Purpose::OverflowRow(at) => self.overflow_row_read(at, result.map(|_| row)),
+            Purpose::ReadHolder(at) => self.holder_read(at, result.map(|_| row)),
             Purpose::ReadMarker(at) => self.marker_read(at, result.map(|_| row)),
             Purpose::Probe(round) => self.probed(cores, round, result.is_ok()),
             Purpose::Pages(id) => self.pages_written(cores, id, row),

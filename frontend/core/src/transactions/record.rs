@@ -13,9 +13,9 @@ use tercet_proto::v1::redo_step::Action;
 pub enum Redo {
     /// Replaces the key's content by a whole value or a tombstone.
     Put(Content),
-    /// A whole value that is stored under another key until it is applied. `content` is `None`
-    /// after a recovery, until the overflow row has been read.
-    Overflow { name: Key, content: Option<Content>, expires_at: Option<UnixMillis> },
+    /// A large value, which the hidden row `name` holds until it is applied: see [`tercet_common::body::Holder`].
+    /// `content` is `None` after a recovery, until that row has been read.
+    Apart { name: Key, content: Option<Content>, expires_at: Option<UnixMillis> },
     /// Elements to put and remove, and the new expiry. Without edits only the expiry changes.
     Edit { edits: Vec<u8>, expires_at: Option<UnixMillis> },
 }
@@ -73,7 +73,7 @@ pub enum Record {
         redo: Redo,
         origin: Option<Position>,
     },
-    /// The overflow row that holds further steps of a large transaction.
+    /// The hidden row that holds further steps of a large transaction.
     Part(Key),
     Head(Head),
 }
@@ -116,7 +116,7 @@ impl Redo {
                 }
                 _ => (Action::Delete(true), None),
             },
-            Self::Overflow { name, expires_at, .. } => (Action::OverflowRow(name.bytes()), *expires_at),
+            Self::Apart { name, expires_at, .. } => (Action::OverflowRow(name.bytes()), *expires_at),
             Self::Edit { edits, expires_at } => (Action::Edits(Bytes::copy_from_slice(edits)), *expires_at),
         };
         let step = v1::RedoStep {
@@ -202,7 +202,7 @@ pub fn decode(bytes: &[u8]) -> Result<Stored, Damaged> {
 }
 
 fn decode_record(step: v1::RedoStep) -> Option<Record> {
-    let overflow_row = |name: Bytes| Key::new(Database::OVERFLOW_ROWS, name).ok();
+    let named_row = |name: Bytes| Key::new(Database::LOG_PARTS, name).ok();
     let expires_at = step.expires_at_ms.map(UnixMillis);
     let redo = match step.action? {
         Action::Delete(_) => Redo::Put(Content::Tombstone),
@@ -210,9 +210,9 @@ fn decode_record(step: v1::RedoStep) -> Option<Record> {
             let data_type = DataType::from_code(step.data_type.try_into().ok()?)?;
             Redo::Put(Content::Value { data_type, data, expires_at })
         }
-        Action::OverflowRow(name) => Redo::Overflow { name: overflow_row(name)?, content: None, expires_at },
+        Action::OverflowRow(name) => Redo::Apart { name: named_row(name)?, content: None, expires_at },
         Action::Edits(edits) => Redo::Edit { edits: edits.into(), expires_at },
-        Action::Part(name) => return overflow_row(name).map(Record::Part),
+        Action::Part(name) => return named_row(name).map(Record::Part),
         Action::Head(v1::LogHead {
             tenure,
             first_segment,
@@ -262,14 +262,14 @@ mod tests {
 
     fn steps() -> Vec<(Key, Redo)> {
         let key = |name: &'static str| Key::new(Database::ZERO, name).unwrap();
-        let name = key("n").within(Database::OVERFLOW_ROWS);
+        let name = key("n").within(Database::LOG_PARTS);
         vec![
             (key("a"), Redo::Put(Content::Tombstone)),
             (
                 key("b").within(Database::new(3).unwrap()),
                 Redo::Put(Content::string("v", Some(UnixMillis(7)))),
             ),
-            (key("c"), Redo::Overflow { name, content: None, expires_at: None }),
+            (key("c"), Redo::Apart { name, content: None, expires_at: None }),
             (key("d"), Redo::Edit { edits: b"\x01f\x00".to_vec(), expires_at: None }),
         ]
     }
@@ -293,7 +293,7 @@ mod tests {
             complete_after: None,
         };
         let (part, position) =
-            (Key::new(Database::OVERFLOW_ROWS, "n").unwrap(), Position { tenure: 2, batch: 5 });
+            (Key::new(Database::LOG_PARTS, "n").unwrap(), Position { tenure: 2, batch: 5 });
         let mut encoded = Vec::new();
         encode_head(head, &mut encoded);
         encode_part(&part, &mut encoded);

@@ -226,8 +226,8 @@ impl Transactions {
             _ => None,
         };
         self.segment.roots.extend(result.clone());
-        if let Redo::Overflow { name, .. } = &redo {
-            Branch::RecoveredOverflowRow.reached();
+        if let Redo::Apart { name, .. } = &redo {
+            Branch::RecoveredHolder.reached();
             self.segment.hidden_keys.push(name.clone());
         }
         self.segment.grow(0, self.now);

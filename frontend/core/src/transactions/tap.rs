@@ -43,7 +43,7 @@ pub struct Tapped {
 #[derive(Clone, Debug)]
 pub struct TappedChange {
     pub key: Key,
-    /// Only a recovered batch has [`Redo::Overflow`], which the shell must read.
+    /// Only a recovered batch has [`Redo::Apart`], which the shell must read.
     pub redo: Redo,
     /// Whether the log has the value or the edits byte for byte. A successor then takes the same bytes from the same
     /// batch, unless that batch has been released.
@@ -61,8 +61,8 @@ impl TappedChange {
         self.is_logged = match (&self.redo, step) {
             (Redo::Edit { edits, .. }, Redo::Edit { edits: logged, .. }) => edits == logged,
             (Redo::Put(value), Redo::Put(logged)) => is_same(value, logged),
-            // A collection may come back from its overflow row in another encoding.
-            (Redo::Put(value), Redo::Overflow { content: Some(logged), .. }) => {
+            // A collection may come back from its holder in another encoding.
+            (Redo::Put(value), Redo::Apart { content: Some(logged), .. }) => {
                 matches!(value, Content::Value { data_type: DataType::String, .. }) && is_same(value, logged)
             }
             _ => mutants::on(Mutant::ThinUnlogged),
@@ -208,7 +208,7 @@ impl Transactions {
         let size = |TappedChange { key, redo, .. }: &TappedChange| match redo {
             Redo::Put(content) => key.as_bytes().len() + content.data_len(),
             Redo::Edit { edits, .. } => key.as_bytes().len() + edits.len(),
-            Redo::Overflow { .. } => key.as_bytes().len(),
+            Redo::Apart { .. } => key.as_bytes().len(),
         };
         let bytes: usize = changes.iter().map(size).sum();
         if self

@@ -108,11 +108,11 @@ impl KeyState {
     pub(super) fn after(steps: &[LoggedStep]) -> Option<Self> {
         let expires_at = match &steps.last()?.redo {
             Redo::Put(content) => return Some(Self::of(content)),
-            Redo::Overflow { expires_at, .. } | Redo::Edit { expires_at, .. } => *expires_at,
+            Redo::Apart { expires_at, .. } | Redo::Edit { expires_at, .. } => *expires_at,
         };
         let data_type = match &steps[0].redo {
             Redo::Put(content) => content.data_type().map(DataType::shown),
-            Redo::Overflow { .. } | Redo::Edit { .. } => None,
+            Redo::Apart { .. } | Redo::Edit { .. } => None,
         };
         Some(Self::Present { data_type, expires_at, data_len: 0 })
     }

@@ -87,17 +87,19 @@ impl Pages {
             if self.unlisted.is_some() {
                 return Ok(None);
             }
-            return self
+            return Ok(self
                 .read(documents().into(), Need::Whole)
-                .await
-                .map(|page| page.map(|page| Page { is_last: true, ..page }));
+                .await?
+                .ok()
+                .map(|page| Page { is_last: true, ..page }));
         }
         let keys = Vec::from_iter(self.listed.iter().take(self.page_keys).cloned());
         let asked = keys.len();
         let read = match self.read(keys, Need::Outline).await {
-            Ok(None) => self.read(Vec::from_iter(self.listed.front().cloned()), Need::Whole).await,
+            Ok(Err(Unfetched(keys))) => self.read(keys, Need::Whole).await,
             read => read,
         };
+        let read = read.map(Result::ok);
         let mut page = match read {
             Ok(Some(page)) => page,
             Err(OpError::Damaged) if asked == 1 => {
@@ -120,25 +122,69 @@ impl Pages {
         Ok(Some(page))
     }
 
-    /// Reads one page of the copy: locks `keys`, and writes a watermark to the spool before it frees them. The page
-    /// ends before the first large value whose bytes were not fetched. Returns `None` if that is the first key.
-    async fn read(&self, keys: Vec<Key>, need: Need) -> Result<Option<Page>, OpError> {
+    /// Reads one page of the copy: locks `keys`, and writes a watermark to the spool before it frees them. If that
+    /// needs bytes which were not fetched, it returns the keys to read whole instead.
+    async fn read(&self, keys: Vec<Key>, need: Need) -> Result<Result<Page, Unfetched>, OpError> {
         let (time, locked) = (UnixMillis::now(), keys.iter().cloned().chain([names::watermark()]).collect());
         let transaction = self.coordinator.lock(locked, need, Intent::Upkeep).await?;
-        let is_whole = |row: &Arc<Row>| {
-            need == Need::Whole || row.content.body().is_none() && row.content.root().is_none()
-        };
         let versions = keys.into_iter().map(|key| {
             let row = transaction.get(&key).cloned();
             (key, row)
         });
-        let keys = Vec::from_iter(versions.take_while(|(_, row)| row.as_ref().is_none_or(is_whole)));
-        if keys.is_empty() {
-            return Ok(None);
+        let mut keys = Vec::from_iter(versions);
+        if need != Need::Whole {
+            let contents = Vec::from_iter(keys.iter().map(|(_, row)| row.as_ref().map(|row| &row.content)));
+            let (len, is_unfetched) = extent(&contents);
+            keys.truncate(len);
+            if is_unfetched {
+                return Ok(Err(Unfetched(keys.into_iter().map(|(key, _)| key).collect())));
+            }
         }
         let watermark = Bytes::copy_from_slice(&rand::random::<u128>().to_be_bytes());
         let change = (names::watermark(), Change::Write(Content::string(watermark.clone(), None)));
         transaction.commit(vec![change]).await.map_err(CommitError::refusal)?;
-        Ok(Some(Page { watermark, keys, next: self.reached, is_last: false, time }))
+        Ok(Ok(Page { watermark, keys, next: self.reached, is_last: false, time }))
+    }
+}
+
+/// The keys of a page whose bytes have to be fetched.
+struct Unfetched(Vec<Key>);
+
+/// Returns how many of these values make the next page, and whether bytes must be fetched for it. Bodies are fetched
+/// as long as the page stays within [`PAGE_BYTES`]. A longer one, or a root, has a page of its own.
+fn extent(contents: &[Option<&Content>]) -> (usize, bool) {
+    let (mut bytes, mut is_unfetched) = (0, false);
+    for (nth, content) in contents.iter().enumerate() {
+        let Some(content) = content else { continue };
+        bytes += content.data_len();
+        let has_body = content.body().is_some();
+        if content.root().is_some() || (has_body || is_unfetched) && bytes > PAGE_BYTES {
+            return if nth == 0 { (1, true) } else { (nth, is_unfetched) };
+        }
+        is_unfetched |= has_body;
+    }
+    (contents.len(), is_unfetched)
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_common::{Body, BodyId, DataType, Incarnation};
+
+    use super::*;
+
+    #[test]
+    fn short_bodies_share_a_page_and_a_large_one_has_its_own() {
+        let large = |len: usize| {
+            let body = Body::new(BodyId::new(Incarnation(1), 1), len as u64);
+            Content::Large { data_type: DataType::String, body, expires_at: None }
+        };
+        let (inline, short, long) =
+            (Content::string("v", None), large(PAGE_BYTES / 3), large(2 * PAGE_BYTES));
+        let [inline, short, long] = [&inline, &short, &long].map(Some);
+        assert_eq!(extent(&[inline, None, inline]), (3, false));
+        assert_eq!(extent(&[inline, long, inline]), (1, false));
+        assert_eq!(extent(&[long, inline]), (1, true));
+        assert_eq!(extent(&[short, None, inline, short, long]), (4, true));
+        assert_eq!(extent(&[short; 5]), (3, true));
     }
 }

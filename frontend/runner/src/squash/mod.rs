@@ -26,7 +26,7 @@ use self::replies::{Replies, Tickets};
 use super::Pending;
 
 /// The most commands in a squashed group. Together with [`BYTES_MAX`], the limit on their arguments, it lets
-/// their writes fit into the log without overflow rows.
+/// their writes fit into the log without holders or parts.
 const COMMANDS_MAX: usize = 256;
 const BYTES_MAX: usize = 32 * 1024;
 /// The time after which a squashed read or transaction takes no further command, so that other clients have

@@ -160,7 +160,7 @@ fn paged(rng: &mut StdRng, n: u64) -> Write {
     })
 }
 
-/// Values and changes on both sides of the limits for overflow rows (32 KiB) and bodies (1 MiB).
+/// Values and changes on both sides of the limits for values in the log (32 KiB) and in rows (1 MiB).
 fn big(rng: &mut StdRng, n: u64) -> Write {
     let (key, bytes) = (rng.random_range(0..2), [20_000, 200_000, 1_200_000][rng.random_range(0..3)]);
     Write::transaction(&match rng.random_range(0..9) {

@@ -7,7 +7,7 @@ use tercet_common::{PartitionId, Piece, Promise, Row};
 
 use super::durable::Durable;
 use super::{Data, MemoryDisk};
-use crate::store::{Damage, Place, RingRegister, StoreError, row_id};
+use crate::store::{Damage, Place, RingRegister, StoreError, body_place, row_id};
 
 impl MemoryDisk {
     /// The places of all rows.
@@ -27,8 +27,9 @@ impl MemoryDisk {
     /// Changes or removes the pieces of the body that a row names.
     pub fn damage_pieces(&self, place: Place, change: impl FnOnce(&mut BTreeMap<u32, Piece>)) {
         let durable = &mut self.0.data.lock().durable;
-        let body = durable.rows.get(&place).and_then(|row| row.content.body());
-        body.and_then(|body| durable.pieces.get_mut(&(place, body.root))).map(change);
+        let file =
+            durable.rows.get(&place).and_then(|row| Some((body_place(&row.key), row.content.body()?.root)));
+        file.and_then(|file| durable.pieces.get_mut(&file)).map(change);
     }
 
     /// Loses a row to an unreadable file, which leaves a hole of its hash or of its whole partition. The store is lost.
@@ -60,7 +61,7 @@ impl MemoryDisk {
         let durable = &self.0.data.lock().durable;
         let is_intact = |(place, row): (&Place, &Row)| {
             let has_piece = |body, nth| {
-                let at = super::PieceOf { place: *place, body, nth };
+                let at = super::PieceOf { place: body_place(&row.key), body, nth };
                 durable.read_piece(at).is_some_and(|piece| piece.checksum.is_some() && at.fits(&piece))
             };
             let has_body =

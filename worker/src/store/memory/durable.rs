@@ -8,8 +8,8 @@ use tercet_common::sync::{Changes, DigestEntry, HighWaterMark, PeerProgress, Pos
 use tercet_common::{Ballot, Body, BodyId, Content, KeyHash, PartitionId, Piece, Promise, Row, WorkerId};
 
 use super::super::{
-    CONFLICT_BYTES_MAX, CONFLICTS_MAX, CommitBatch, Conflict, PartitionChange, PartitionRecord, PieceOf,
-    Place, RingRegister, RowOutcome, Stretch, Write, digest_entry, place_of,
+    CONFLICT_BYTES_MAX, CONFLICTS_MAX, CommitBatch, Conflict, LooseBody, PartitionChange, PartitionRecord,
+    PieceOf, Place, RingRegister, RowOutcome, Stretch, Write, digest_entry, place_of, places_naming,
 };
 
 /// A durable transaction.
@@ -112,17 +112,19 @@ impl Durable {
         })
     }
 
-    fn is_loose(&self, (place, root): (Place, BodyId)) -> bool {
-        self.rows.get(&place).and_then(|row| row.content.body()).is_none_or(|body| body.root != root)
+    fn names(&self, place: Place, root: BodyId) -> bool {
+        self.rows.get(&place).and_then(|row| row.content.body()).is_some_and(|body| body.root == root)
     }
 
-    pub(super) fn loose_bodies(&self) -> Vec<(Place, BodyId)> {
-        self.pieces.keys().copied().filter(|file| self.is_loose(*file)).collect()
+    pub(super) fn loose_bodies(&self) -> Vec<LooseBody> {
+        let files =
+            self.pieces.iter().map(|(&(place, root), it)| LooseBody { place, root, pieces: it.len() });
+        files.filter(|file| !self.names(file.place, file.root)).collect()
     }
 
-    pub(super) fn drop_body(&mut self, file: (Place, BodyId)) {
-        if self.is_loose(file) {
-            self.pieces.remove(&file);
+    pub(super) fn drop_body(&mut self, LooseBody { place, root, .. }: LooseBody) {
+        if !places_naming(place, root).into_iter().any(|row| self.names(row, root)) {
+            self.pieces.remove(&(place, root));
         }
     }
 

@@ -7,19 +7,11 @@ use tercet_common::{Body, BodyId, Incarnation, KeyHash, Piece};
 use tercet_scheduler::Job;
 use tokio_postgres::types::ToSql;
 
-use super::super::{PieceOf, Place, StoreError};
+use super::super::{LooseBody, PieceOf, Place, StoreError, places_naming};
 use super::Session;
-use super::columns::{HashColumn, checksum_at, checksum_column, partition_id, signed, smallint};
+use super::columns::{HashColumn, checksum_at, partition_id, signed, smallint};
 use super::commit::execute_or_reopen;
-use super::connect::within;
 use super::read::query;
-
-/// The statement that stores one piece of a large value. Intact copies of a piece are identical, so a piece with a
-/// checksum may replace the stored one, which repairs any damage to it.
-pub(super) const KEEP: &str = "INSERT INTO tercet.piece (partition, key_hash, body, nth, data, checksum) \
-    VALUES ($1::smallint, $2::bytea, $3::bytea, $4::integer, $5::bytea, $6::bigint) \
-    ON CONFLICT (partition, key_hash, body, nth) DO UPDATE SET data = excluded.data, checksum = excluded.checksum \
-    WHERE excluded.checksum IS NOT NULL";
 
 pub(super) const READ: &str = "SELECT data, checksum FROM tercet.piece \
     WHERE partition = $1::smallint AND key_hash = $2::bytea AND body = $3::bytea AND nth = $4::integer";
@@ -44,7 +36,12 @@ pub(super) const READ_GROWN: &str = "SELECT min(b.start), string_agg(b.data, '' 
            (SELECT max(f.start) FROM tercet.tail AS f \
             WHERE f.partition = $1 AND f.key_hash = $2 AND f.root = $3 AND f.start <= $4), 0)) AS b";
 
-/// The query for a file of the key that holds a whole body. `$3` is the body's name, `$4` the name of its copy, and
+/// The query for the number of bytes that the pieces of the body `$3` have within its length `$4`.
+const STORED_BYTES: &str = "SELECT coalesce(sum(octet_length(data)), 0) FROM tercet.piece \
+     WHERE partition = $1::smallint AND key_hash = $2::bytea AND body = $3::bytea \
+       AND nth >= 0 AND nth * 524288::bigint < $4::bigint";
+
+/// The query for a file of the key that holds a whole body of format 2. It passes all files of the key. `$3` is the body's name, `$4` the name of its copy, and
 /// `$5` its length. The file that the key's row names comes first, because it is not about to be deleted.
 pub(super) const FILE: &str = "SELECT f.root FROM (SELECT body AS root, \
          sum(octet_length(data)) FILTER (WHERE nth >= 0 AND nth * 524288::bigint < $5::bigint) AS len \
@@ -59,7 +56,7 @@ pub(super) const FILE: &str = "SELECT f.root FROM (SELECT body AS root, \
 /// The most pieces that one step of the search for unreferenced bodies passes.
 const SEARCH_PIECES_MAX: usize = 4_000;
 /// The query for the bodies of the next `$4` pieces, after the body `$3` of partition `$1` and hash `$2`. Each comes with
-/// its number of those pieces, and whether no row refers to it. Of the pieces, only the index is read.
+/// its number of those pieces, and whether its key's row does not name it. Of the pieces, only the index is read.
 const LOOSE: &str = "SELECT p.partition, p.key_hash, p.body, p.pieces, \
        p.body IS DISTINCT FROM (SELECT substr(e.body, 1, 16) FROM tercet.entry AS e \
          WHERE e.partition = p.partition AND e.key_hash = p.key_hash LIMIT 1) \
@@ -70,12 +67,17 @@ const LOOSE: &str = "SELECT p.partition, p.key_hash, p.body, p.pieces, \
        ) AS stretch GROUP BY partition, key_hash, body) AS p \
      ORDER BY 1, 2, 3";
 
-const DROP: &str = "WITH named AS ( \
-       SELECT FROM tercet.entry \
-       WHERE partition = $1::smallint AND key_hash = $2::bytea AND substr(body, 1, 16) = $3::bytea \
+/// The statement that deletes the files `$3` of the keys in the partitions `$1` with the hashes `$2`, unless the key's
+/// row or the holder with the hash `$4` names them. Its subqueries keep the planner from scanning a table.
+const DROP: &str = "WITH loose AS MATERIALIZED ( \
+       SELECT * FROM unnest($1::smallint[], $2::bytea[], $3::bytea[], $4::bytea[]) AS b (partition, key_hash, root, holder) \
+       WHERE (SELECT true FROM tercet.entry AS e WHERE e.partition = b.partition \
+         AND e.key_hash = ANY (ARRAY[b.key_hash, b.holder]) AND substr(e.body, 1, 16) = b.root LIMIT 1) IS NULL \
      ), tails AS ( \
-       DELETE FROM tercet.tail WHERE partition = $1 AND key_hash = $2 AND root = $3 AND NOT EXISTS (TABLE named) \
-     ) DELETE FROM tercet.piece WHERE partition = $1 AND key_hash = $2 AND body = $3 AND NOT EXISTS (TABLE named)";
+       DELETE FROM tercet.tail WHERE ctid = ANY (ARRAY(SELECT t.ctid FROM loose AS l, LATERAL ( \
+         SELECT ctid FROM tercet.tail WHERE partition = l.partition AND key_hash = l.key_hash AND root = l.root OFFSET 0) AS t)) \
+     ) DELETE FROM tercet.piece WHERE ctid = ANY (ARRAY(SELECT p.ctid FROM loose AS l, LATERAL ( \
+         SELECT ctid FROM tercet.piece WHERE partition = l.partition AND key_hash = l.key_hash AND body = l.root OFFSET 0) AS p))";
 
 /// A body's name as it is stored: incarnation and seq.
 pub(super) fn id_column(id: BodyId) -> HashColumn {
@@ -85,21 +87,6 @@ pub(super) fn id_column(id: BodyId) -> HashColumn {
 fn id_of(column: HashColumn) -> BodyId {
     let both = u128::from_be_bytes(column.0);
     BodyId { incarnation: Incarnation((both >> 64) as u64), seq: both as u64 }
-}
-
-pub(super) async fn keep(session: &Session, at: PieceOf, piece: &Piece) -> Result<(), StoreError> {
-    let PieceOf { place, body, nth } = at;
-    let (partition, hash, body, nth) =
-        (smallint(place.0), HashColumn(place.1.0), id_column(body.root), signed(nth.into())? as i32);
-    let client = session.writers.get().await?;
-    let statement = within(session.timeout, client.prepare_cached(KEEP)).await?;
-    let (data, checksum) = (&piece.data[..], piece.checksum.map(checksum_column));
-    let params: [&(dyn ToSql + Sync); 6] = [&partition, &hash, &body, &nth, &data, &checksum];
-    // Tick before the statement too, in case the caller goes away while it runs.
-    session.memo.lock().tick();
-    let kept = within(session.timeout, client.execute(&statement, &params)).await;
-    session.memo.lock().tick();
-    kept.map(drop)
 }
 
 pub(super) async fn read(session: &Session, at: PieceOf) -> Result<Option<Piece>, StoreError> {
@@ -156,15 +143,20 @@ async fn read_grown(
 pub(super) async fn find(session: &Session, place: Place, body: Body) -> Result<Option<Body>, StoreError> {
     let (partition, hash, id) = (smallint(place.0), HashColumn(place.1.0), id_column(body.id));
     let (copy, len) = (id_column(body.id.copy()), signed(body.len)?);
+    if !body.id.is_log() {
+        let stored = query(session, STORED_BYTES, &[&partition, &hash, &id, &len]).await?;
+        let is_whole = stored.first().is_some_and(|sum| sum.get::<_, i64>(0) == len);
+        return Ok(is_whole.then_some(Body { root: body.id, ..body }));
+    }
     let found = query(session, FILE, &[&partition, &hash, &id, &copy, &len]).await?;
     Ok(found.first().map(|file| Body { root: id_of(file.get(0)), ..body }))
 }
 
-/// Lists the bodies that no row refers to, in steps of the scheduler. Cancel-safe.
-pub(super) async fn loose(session: &Session) -> Result<Vec<(Place, BodyId)>, StoreError> {
-    let name = |file: &tokio_postgres::Row| -> Result<(Place, BodyId), StoreError> {
-        let hash: HashColumn = file.get(1);
-        Ok(((partition_id(file.get(0))?, KeyHash(hash.0)), id_of(file.get(2))))
+/// Lists the bodies that their keys' rows do not name, in steps of the scheduler. Cancel-safe.
+pub(super) async fn loose(session: &Session) -> Result<Vec<LooseBody>, StoreError> {
+    let name = |file: &tokio_postgres::Row| -> Result<LooseBody, StoreError> {
+        let place = (partition_id(file.get(0))?, KeyHash(file.get::<_, HashColumn>(1).0));
+        Ok(LooseBody { place, root: id_of(file.get(2)), pieces: file.get::<_, i64>(3) as usize })
     };
     let now = session.memo.lock().now();
     if *session.none_loose_at.lock() == Some(now) {
@@ -187,12 +179,17 @@ pub(super) async fn loose(session: &Session) -> Result<Vec<(Place, BodyId)>, Sto
     Ok(found)
 }
 
-pub(super) async fn delete(session: &Session, place: Place, root: BodyId) -> Result<(), StoreError> {
-    let (partition, hash, root) = (smallint(place.0), HashColumn(place.1.0), id_column(root));
-    // Commits need the connections, and the disk.
-    let _repair = session.repairs.acquire().await;
+pub(super) async fn delete(session: &Session, loose: &[LooseBody]) -> Result<(), StoreError> {
+    let (mut partitions, mut hashes, mut roots, mut holders) = (vec![], vec![], vec![], vec![]);
+    for &LooseBody { place, root, .. } in loose {
+        let [(partition, hash), (_, holder)] = places_naming(place, root);
+        partitions.push(smallint(partition));
+        hashes.push(HashColumn(hash.0));
+        roots.push(id_column(root));
+        holders.push(HashColumn(holder.0));
+    }
     let client = session.writers.get().await?;
     session.memo.lock().tick();
     // It must not commit late, after a put has found the body.
-    execute_or_reopen(session, client, DROP, &[&partition, &hash, &root]).await.map(drop)
+    execute_or_reopen(session, client, DROP, &[&partitions, &hashes, &roots, &holders]).await.map(drop)
 }

@@ -44,6 +44,7 @@ mod monitor;
 mod new_keys;
 mod open;
 mod peer_progress;
+mod pieces;
 mod pool;
 mod prefixes;
 mod purge;
@@ -73,7 +74,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use tercet_common::symptom::Symptom;
 use tercet_common::sync::{Changes, DigestEntry, PeerProgress};
-use tercet_common::{Body, BodyId, KeyHash, PartitionId, Piece, Promise, Row, UnixMillis};
+use tercet_common::{Body, KeyHash, PartitionId, Piece, Promise, Row, UnixMillis};
 use tercet_scheduler::Scheduler;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinHandle;
@@ -94,8 +95,9 @@ use super::ledger::Ledger;
 use super::memo::{Memo, Moment};
 use super::memtable::Memtable;
 use super::{
-    CommitBatch, CommitOutcome, Conflict, Counts, ListOptions, Listing, Loaded, Page, PartitionChange,
-    PieceOf, Place, RingRegister, RowId, ScanOptions, Share, Store, StoreError, Stretch, Usage,
+    CommitBatch, CommitOutcome, Conflict, Counts, ListOptions, Listing, Loaded, LooseBody, Page,
+    PartitionChange, PieceOf, Place, RingRegister, RowId, ScanOptions, Share, Store, StoreError, Stretch,
+    Usage,
 };
 use crate::Config;
 
@@ -197,8 +199,9 @@ struct Session {
     memtable: Mutex<Memtable>,
     /// The cache of facts about the table. It is locked after `purge`, which is locked after `memtable`.
     memo: Mutex<Memo>,
-    /// The memo's moment at which a search last found no body file that no row refers to.
+    /// The memo's moment at which a search last found no loose body.
     none_loose_at: Mutex<Option<Moment>>,
+    pieces: pieces::PieceQueue,
     /// Wakes the task that applies the redo log to the table. `settling` has the requests that wait for it. Only
     /// changes and leftover deletions wait, so there are few.
     apply_due: Notify,
@@ -367,6 +370,7 @@ impl PostgresStore {
             memtable: Mutex::new(Memtable::new()),
             memo: Mutex::new(Memo::new()),
             none_loose_at: Mutex::new(None),
+            pieces: pieces::PieceQueue::new(),
             apply_due: Notify::new(),
             settling: Mutex::new(Vec::new()),
             apply_turns: PartitionId::all().map(|_| tokio::sync::Mutex::new(())).collect(),
@@ -590,7 +594,7 @@ impl Store for PostgresStore {
     }
 
     fn keep_piece(&self, at: PieceOf, piece: Piece) -> BoxFuture<'_, Result<(), StoreError>> {
-        self.call(move |session| async move { bodies::keep(&session, at, &piece).await })
+        self.call(move |session| async move { pieces::keep(session, at, piece).await })
     }
 
     fn read_piece(&self, at: PieceOf) -> BoxFuture<'_, Result<Option<Piece>, StoreError>> {
@@ -609,12 +613,12 @@ impl Store for PostgresStore {
         self.call(move |session| async move { bodies::find(&session, place, body).await })
     }
 
-    fn loose_bodies(&self) -> BoxFuture<'_, Result<Vec<(Place, BodyId)>, StoreError>> {
+    fn loose_bodies(&self) -> BoxFuture<'_, Result<Vec<LooseBody>, StoreError>> {
         self.call(move |session| async move { bodies::loose(&session).await })
     }
 
-    fn drop_body(&self, place: Place, root: BodyId) -> BoxFuture<'_, Result<(), StoreError>> {
-        self.call(move |session| async move { bodies::delete(&session, place, root).await })
+    fn drop_bodies(&self, loose: Vec<LooseBody>) -> BoxFuture<'_, Result<(), StoreError>> {
+        self.call(move |session| async move { bodies::delete(&session, &loose).await })
     }
 
     fn keep_conflict(&self, conflict: Conflict) -> BoxFuture<'_, Result<bool, StoreError>> {

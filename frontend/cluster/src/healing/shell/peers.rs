@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use futures_util::{StreamExt, stream};
 use tercet_common::{
     Body, Epoch, Key, PartitionId, Promise, Refusal, ReplicaReply, ReplicaRequest, Row, SyncReply,
     SyncRequest,
@@ -18,6 +19,8 @@ use crate::Cluster;
 /// The deadline for one healing request. It is long, because the request may cover many large
 /// values, or meet a database that is busy with clients.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(20);
+/// The most bodies of one piece that are copied at once for a request.
+const SHORT_BODIES_AT_ONCE: usize = 3;
 
 impl Cluster {
     /// Sends a healing request to a worker, and returns its reply. If the worker lacks a body that
@@ -32,10 +35,12 @@ impl Cluster {
         let again = (!bodies.is_empty()).then(|| request.clone());
         let mut reply = self.ask(worker, request, SYNC_TIMEOUT).await;
         if let (Some(ReplicaReply::Refused(Refusal::NoBody)), Some(request)) = (&reply, again) {
-            // The bodies are sent one at a time, to leave capacity for clients.
-            for (key, body) in &bodies {
-                self.provide(worker, key, *body).await;
-            }
+            // Only a few pieces are under way at a time, to leave capacity for clients.
+            let at_once =
+                if bodies.iter().all(|(_, body)| body.pieces() == 1) { SHORT_BODIES_AT_ONCE } else { 1 };
+            let provide =
+                |(key, body): (Key, Body)| async move { _ = self.provide(worker, &key, body).await };
+            stream::iter(bodies).for_each_concurrent(at_once, provide).await;
             reply = self.ask(worker, request, SYNC_TIMEOUT).await;
         }
         match reply {

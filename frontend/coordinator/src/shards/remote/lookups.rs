@@ -104,6 +104,15 @@ impl Coordinator {
         })
     }
 
+    /// Reads a key like [`Self::read_stored`], but fetches a body only if it has at most `bytes_max` bytes.
+    pub(super) async fn read_up_to(&self, key: Key, bytes_max: usize) -> Result<Option<Found>, OpError> {
+        let found = self.read_stored(key.clone(), false).await?;
+        match found.as_ref().and_then(|found| found.row.content.body()) {
+            Some(body) if body.len <= bytes_max as u64 => self.read_stored(key, true).await,
+            _ => Ok(found),
+        }
+    }
+
     /// Reads a key like [`Self::read_stored`], from whichever frontend serves its shard. A value above
     /// `bytes_max` may come without its bytes.
     pub fn read_anywhere<'a>(
@@ -113,7 +122,7 @@ impl Coordinator {
     ) -> BoxFuture<'a, Result<Option<Found>, OpError>> {
         Box::pin(async move {
             let here = |shard: Self| async move {
-                let mut found = shard.read_stored(key.clone(), false).await?;
+                let mut found = shard.read_up_to(key.clone(), bytes_max).await?;
                 if let Some(found) = found.as_mut().filter(|found| found.row.content.data_len() <= bytes_max)
                 {
                     found.row = loaded_if_intact(found.row.clone(), &shard.hub().memory().headroom).await?;

@@ -124,7 +124,7 @@ pub(super) fn a_change_counts_as_logged_only_if_a_successor_gets_the_same_bytes(
     let again = changes(take(&mut all, 2));
     let bytes = |change: &TappedChange| match &change.redo {
         Redo::Put(content) => content.clone().packed().inline_data().to_vec(),
-        Redo::Overflow { name, .. } => all.world.replicas[0].rows[name].content.inline_data().to_vec(),
+        Redo::Apart { name, .. } => all.world.replicas[0].rows[name].content.inline_data().to_vec(),
         Redo::Edit { edits, .. } => edits.clone(),
     };
     assert_eq!(again.len(), first.len());
