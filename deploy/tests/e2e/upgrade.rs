@@ -194,6 +194,17 @@ async fn a_crashed_cluster_of_format_8_opens_with_its_search_index() {
     assert_eq!(books, Reply::Array(vec![Reply::Integer(2), Reply::bulk("book:2"), Reply::bulk("book:1")]));
 }
 
+#[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
+async fn a_crashed_cluster_of_format_15_opens_with_the_value_of_a_holder() {
+    let (_parts, mut client, found) = open("format_15", &["logged-receipt", "9999,10000"]).await;
+    assert_eq!(found, [[Database::TRANSACTIONS].into(), [].into()]);
+    for (key, first) in [("stored", 1), ("logged", 2)] {
+        let value = Vec::from_iter((first..=10_000).map(|n| n.to_string())).join(",");
+        assert!(client.command(&format!("GET {key}")).await.expect_text() == value, "{key}");
+    }
+}
+
 async fn opens_with_every_write_in_its_log(format: &str) {
     let items: Vec<String> = (1..=1000).map(|n| format!("{n:040}")).collect();
     let (_parts, mut client, mut logged) = open(format, &[&LOGGED[..], &[&items[499]]].concat()).await;
