@@ -47,7 +47,7 @@ struct Entry<K, V> {
 /// The index of an entry and its key's hash, so that the table can grow without reading the
 /// entries.
 #[derive(Clone, Copy)]
-struct Place {
+struct TableEntry {
     fingerprint: u32,
     at: u32,
 }
@@ -55,7 +55,7 @@ struct Place {
 /// A map with CLOCK eviction and a limit in bytes.
 pub struct Cache<K, V> {
     /// The index of the entries. [`table_of`] gives the table of a key.
-    places: Box<[HashTable<Place>]>,
+    places: Box<[HashTable<TableEntry>]>,
     entries: Clock<Entry<K, V>>,
     hasher: DefaultHashBuilder,
     bytes: usize,
@@ -151,7 +151,7 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
             let old = self.entries.get_mut(at).map(|held| std::mem::replace(held, entry));
             self.bytes -= old.map_or(0, |old| weight(&old.value));
         } else {
-            let place = Place { fingerprint, at: self.entries.insert(entry) as u32 };
+            let place = TableEntry { fingerprint, at: self.entries.insert(entry) as u32 };
             self.places[table_of(fingerprint)]
                 .insert_unique(spread(fingerprint), place, |place| spread(place.fingerprint));
         }
@@ -196,7 +196,7 @@ impl<K: Hash + Eq, V: Footprint> Cache<K, V> {
     }
 
     fn find(&self, fingerprint: u32, key: &K) -> Option<usize> {
-        let is_it = |place: &Place| {
+        let is_it = |place: &TableEntry| {
             place.fingerprint == fingerprint
                 && self.entries.get(place.at as usize).is_some_and(|entry| entry.key == *key)
         };

@@ -149,11 +149,11 @@ pub enum ReplicaReply {
     },
     /// The write is durable: the version, or a later put of the same term for the key, is committed.
     Stored,
-    /// The replica's version of the key: see [`Held`].
-    Version(Box<Held>),
+    /// The replica's version of the key: see [`ReplicaVersion`].
+    Version(Box<ReplicaVersion>),
     /// The replica cannot vouch for its version of the key, for the given reason. The row is included only if the
     /// flaw is that the key lies in a hole.
-    Flawed(Flaw, Box<Held>),
+    Flawed(Flaw, Box<ReplicaVersion>),
     /// The answer to [`ReplicaRequest::Promises`]: the promises that the worker has raised since the requested point.
     Promises(Promises),
     /// The reply to a sync request.
@@ -182,7 +182,7 @@ pub struct Promises {
 
 /// A replica's version of a key.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Held {
+pub struct ReplicaVersion {
     /// The row's ballot, or the partition's flush ballot where that is higher, or zero.
     pub ballot: Ballot,
     /// The row at `ballot`; absent for a key never seen, for one below the flush, and for a digest
@@ -193,7 +193,7 @@ pub struct Held {
     pub gc_threshold: Ballot,
 }
 
-impl Held {
+impl ReplicaVersion {
     pub fn vote(&self, worker: WorkerIx, flaw: Option<Flaw>) -> Vote {
         let unchecked = self.row.as_ref().filter(|row| row.checksum.is_none()).map(Row::sum);
         Vote {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tercet_common::clock::ClockError;
 use tercet_common::damage::Flaw;
 use tercet_common::key::KeyTooLong;
-use tercet_common::message::{Held, LeaseRequest, Promises};
+use tercet_common::message::{LeaseRequest, Promises, ReplicaVersion};
 use tercet_common::ring::{MEMBERS_MAX, REPLICAS_MAX};
 use tercet_common::ring_config::Replicas;
 use tercet_common::ring_register::{Ask, RegisterState, Vote};
@@ -344,7 +344,7 @@ fn get_for_write_from_wire(promise: Option<v1::Promise>, key: Key) -> Result<Rep
     Ok(ReplicaRequest::GetForWrite { promise, key })
 }
 
-fn held_to_wire(Held { ballot, row, gc_threshold }: Held) -> Box<v1::Version> {
+fn held_to_wire(ReplicaVersion { ballot, row, gc_threshold }: ReplicaVersion) -> Box<v1::Version> {
     Box::new(v1::Version {
         ballot: Some(ballot.into()),
         row: row.map(Into::into),
@@ -352,8 +352,8 @@ fn held_to_wire(Held { ballot, row, gc_threshold }: Held) -> Box<v1::Version> {
     })
 }
 
-fn held_from_wire(version: v1::Version) -> Result<Box<Held>, WireError> {
-    Ok(Box::new(Held {
+fn held_from_wire(version: v1::Version) -> Result<Box<ReplicaVersion>, WireError> {
+    Ok(Box::new(ReplicaVersion {
         ballot: version.ballot.unwrap_or_default().try_into()?,
         row: version.row.map(TryInto::try_into).transpose()?,
         gc_threshold: version.gc_threshold.unwrap_or_default().try_into()?,

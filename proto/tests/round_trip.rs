@@ -12,7 +12,7 @@ use prost::Message;
 use tercet_common::clock::{CLOCK_ENTRIES_MAX, ClockError};
 use tercet_common::damage::Flaw;
 use tercet_common::key::KEY_BYTES_MAX;
-use tercet_common::message::{Held, LeaseRequest, Promises};
+use tercet_common::message::{LeaseRequest, Promises, ReplicaVersion};
 use tercet_common::ring::{MEMBERS_MAX, REPLICAS_MAX, VIRTUAL_NODES_MAX};
 use tercet_common::{
     Ballot, Body, BodyId, Content, DataType, Database, Epoch, Incarnation, Key, Member, PARTITIONS,
@@ -142,7 +142,7 @@ fn refusal() -> impl Strategy<Value = Refusal> {
 
 fn reply() -> impl Strategy<Value = ReplicaReply> {
     let held = (ballot(), prop::option::of(row()), ballot()).prop_map(|(ballot, row, gc_threshold)| {
-        ReplicaReply::Version(Box::new(Held { ballot, row, gc_threshold }))
+        ReplicaReply::Version(Box::new(ReplicaVersion { ballot, row, gc_threshold }))
     });
     prop_oneof![
         (clock(), ballot()).prop_map(|(vector, highest)| ReplicaReply::Prepared { vector, highest }),
@@ -154,7 +154,10 @@ fn reply() -> impl Strategy<Value = ReplicaReply> {
         refusal().prop_map(ReplicaReply::Refused),
         Just(ReplicaReply::Unknown),
         (proptest::sample::select(vec![Flaw::Value, Flaw::Header, Flaw::Hole]), ballot()).prop_map(
-            |(flaw, ballot)| ReplicaReply::Flawed(flaw, Box::new(Held { ballot, ..Held::default() }))
+            |(flaw, ballot)| ReplicaReply::Flawed(
+                flaw,
+                Box::new(ReplicaVersion { ballot, ..ReplicaVersion::default() })
+            )
         ),
     ]
 }

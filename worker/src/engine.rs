@@ -54,7 +54,7 @@ pub(crate) use self::replies::ReplyQueue;
 use crate::config::Config;
 use crate::replica::{Answer, Arrival, CommitId, DamageReport, Limits, Membership, Replica, Stats};
 use crate::store::{
-    CommitBatch, CommitOutcome, Counts, DamagedRow, Identity, Listing, Loaded, Page, Place, Store,
+    CommitBatch, CommitOutcome, Counts, DamagedRow, Identity, Listing, Loaded, Page, RowAddress, Store,
     StoreError, Usage,
 };
 
@@ -689,7 +689,7 @@ impl Engine {
 
     /// Returns the ranges in which a page that ends before `next` may lack keys: the holes in `gaps` that it reached,
     /// and the hashes of damaged rows whose key is unreadable. Also records all the damaged rows with the replica.
-    fn gaps(&self, mut gaps: Gaps, next: Option<Place>, damaged: &[DamagedRow]) -> Gaps {
+    fn gaps(&self, mut gaps: Gaps, next: Option<RowAddress>, damaged: &[DamagedRow]) -> Gaps {
         gaps.retain(|id, _| next.is_none_or(|next| *id <= next.0));
         for DamagedRow { id, damage, key } in damaged {
             self.replica.lock().found(*id, *damage);

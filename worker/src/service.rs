@@ -32,7 +32,8 @@ use tracing::debug;
 use crate::engine::{Engine, Gaps, Refused, Registration, ReplyQueue};
 use crate::replica::Arrival;
 use crate::store::{
-    Count, Counts, DamagedRow, ListOptions, Listing, Page, PieceOf, Place, RowId, ScanOptions, StoreError,
+    Count, Counts, DamagedRow, ListOptions, Listing, Page, PieceOf, RowAddress, RowId, ScanOptions,
+    StoreError,
 };
 
 /// The most rows that one page of a scan may return.
@@ -470,7 +471,7 @@ fn gaps_to_wire(gaps: &Gaps) -> Vec<v1::ScanHoles> {
         .collect()
 }
 
-fn place_to_wire((partition, hash): Place) -> v1::ScanPosition {
+fn place_to_wire((partition, hash): RowAddress) -> v1::ScanPosition {
     RowId { partition, hash }.into()
 }
 

@@ -14,7 +14,7 @@ use crate::encoding::record_len;
 /// Where a record is added. A split at an end leaves the other part full, so that queues are
 /// stored densely.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum Insertion {
     Front,
     Middle,
     Back,
@@ -26,13 +26,13 @@ pub(super) fn splice(root: &mut Children, len: usize, ranks: Range<usize>, recor
     match record {
         None => remove(root, ranks),
         Some(_) if root.is_empty() => root.push(Child::of_block(join(&[], record, &[]), 1)),
-        Some(record) if ranks.start == len => put(root, ranks, record, Place::Back),
-        Some(record) if ranks.end == 0 => put(root, ranks, record, Place::Front),
-        Some(record) => put(root, ranks, record, Place::Middle),
+        Some(record) if ranks.start == len => put(root, ranks, record, Insertion::Back),
+        Some(record) if ranks.end == 0 => put(root, ranks, record, Insertion::Front),
+        Some(record) => put(root, ranks, record, Insertion::Middle),
     }
 }
 
-fn put(children: &mut Children, ranks: Range<usize>, record: Pair<'_>, place: Place) {
+fn put(children: &mut Children, ranks: Range<usize>, record: Pair<'_>, place: Insertion) {
     let (nth, first) = locate(children, ranks.start);
     let (ranks, child) = (ranks.start - first..ranks.end - first, &children[nth]);
     if let Some(block) = child.block() {
@@ -108,17 +108,17 @@ fn split_block(children: &mut Children, nth: usize) {
 }
 
 /// Moves children of an overfull node into new siblings.
-fn split_node(children: &mut Children, nth: usize, place: Place) {
+fn split_node(children: &mut Children, nth: usize, place: Insertion) {
     let moved = edit(children, nth, |below| {
-        if place == Place::Front {
+        if place == Insertion::Front {
             let count = (1..below.len()).find(|count| node_fits(&below[*count..])).unwrap_or(1);
             return below.drain(..count).collect();
         }
-        let most = if place == Place::Back { below.len() - 1 } else { below.len() / 2 };
+        let most = if place == Insertion::Back { below.len() - 1 } else { below.len() / 2 };
         let kept = (1..=most).rfind(|kept| node_fits(&below[..*kept])).unwrap_or(1);
         below.drain(kept..).collect()
     });
-    children.insert_many(nth + usize::from(place != Place::Front), group(moved));
+    children.insert_many(nth + usize::from(place != Insertion::Front), group(moved));
 }
 
 /// Puts children into as few new nodes as possible.

@@ -18,7 +18,7 @@ use super::doubtful::Dropped;
 use super::report::Doubt;
 use super::survivors::Survivors;
 use super::values;
-use super::versions::{Choice, Copies, Held};
+use super::versions::{Choice, Copies, DiskCopy};
 
 /// The number of keys that are read in one request. As many empty slots in a row are taken as the end of a log.
 const KEYS_AT_ONCE: usize = 128;
@@ -129,7 +129,7 @@ async fn amend(survivors: &Survivors, names: Names) -> anyhow::Result<Amendment>
             let is_void = marker
                 .held
                 .iter()
-                .filter_map(Held::row)
+                .filter_map(DiskCopy::row)
                 .any(|row| row.content.inline_data() == voiding(&steps[key]));
             let stored = survivors.choose(&copies).await?.row;
             let has_cut_step = |row: &Row| {
@@ -333,7 +333,7 @@ impl<'a> Log<'a> {
     fn is_overtaken(&self, copies: &Copies, stored: Option<&Row>, is_later: &[bool]) -> bool {
         if let Some(row) = stored {
             // A disk that had not reached the ballot has got the version from an interrupted run.
-            let had = |disk: &Disk, held: &Held| {
+            let had = |disk: &Disk, held: &DiskCopy| {
                 held.is(row) && row.ballot <= disk.reached(copies.id.partition).highest
             };
             let disks = self.survivors.disks.iter().zip(&copies.held);

@@ -10,7 +10,7 @@ use super::log;
 use super::space::stored_size;
 use super::survivors::Survivors;
 use super::values::{bring_pieces, has_pieces};
-use super::versions::{Choice, Copies, Held};
+use super::versions::{Choice, Copies, DiskCopy};
 
 /// The lowest row limit of one scan of a disk. [`ROWS_MAX`] and [`BYTES_MAX`] are the upper limits.
 const ROWS_MIN: usize = 64;
@@ -90,14 +90,14 @@ impl<'a> Walk<'a> {
             let intact = page
                 .rows
                 .into_iter()
-                .map(|row| (RowId::of(&row.key), Some(row.key.clone()), Held::Intact(row)));
+                .map(|row| (RowId::of(&row.key), Some(row.key.clone()), DiskCopy::Intact(row)));
             for (id, key, held) in
                 damaged.chain(intact).filter(|(id, ..)| self.from.is_none_or(|end| *id < end))
             {
                 let copies = found.entry(id).or_insert_with(|| Copies {
                     id,
                     key: None,
-                    held: vec![Held::Nothing; disks.len()],
+                    held: vec![DiskCopy::Nothing; disks.len()],
                 });
                 copies.key = copies.key.take().or(key);
                 copies.held[index] = held;

@@ -19,7 +19,7 @@ use super::log::Amendment;
 use super::metadata::{Fate, Metadata};
 use super::space::{self, stored_size};
 use super::survivors::Survivors;
-use super::versions::{Choice, Copies, Held, is_client_key};
+use super::versions::{Choice, Copies, DiskCopy, is_client_key};
 
 /// A reason why a recovered key may differ from what clients last wrote.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
@@ -227,7 +227,7 @@ impl Findings {
         for (worker, held) in self.workers.iter_mut().zip(&copies.held) {
             worker.keys += u64::from(held.row().is_some_and(is_client_key));
             worker.newest += u64::from(kept.is_some_and(|row| held.is(row)));
-            worker.damaged_rows += u64::from(matches!(held, Held::Damaged(_)));
+            worker.damaged_rows += u64::from(matches!(held, DiskCopy::Damaged(_)));
         }
         self.doubtful.note(copies, choice);
         if let Some(doubt) = choice.doubt {

@@ -14,14 +14,14 @@ use super::survivors::Survivors;
 
 /// One disk's copy of a key: absent, intact or damaged.
 #[derive(Clone)]
-pub(super) enum Held {
+pub(super) enum DiskCopy {
     Nothing,
     Intact(Row),
     /// A damaged row with its ballot. The ballot is zero if the row's header is damaged too.
     Damaged(Ballot),
 }
 
-impl Held {
+impl DiskCopy {
     pub(super) fn row(&self) -> Option<&Row> {
         if let Self::Intact(row) = self { Some(row) } else { None }
     }
@@ -40,7 +40,7 @@ impl Held {
     }
 }
 
-impl From<Damage> for Held {
+impl From<Damage> for DiskCopy {
     fn from(damage: Damage) -> Self {
         match damage {
             Damage::Header => Self::Damaged(Ballot::ZERO),
@@ -55,7 +55,7 @@ pub(super) struct Copies {
     /// The key, or `None` if its name is damaged on every disk that stores the row.
     pub(super) key: Option<Key>,
     /// Each disk's copy of the key, in the order of the disks.
-    pub(super) held: Vec<Held>,
+    pub(super) held: Vec<DiskCopy>,
 }
 
 /// The version that stays, if any, and why that may be wrong.
@@ -97,7 +97,7 @@ impl Copies {
         let none = |key: &Key| Self {
             id: RowId::of(key),
             key: Some(key.clone()),
-            held: vec![Held::Nothing; disks.len()],
+            held: vec![DiskCopy::Nothing; disks.len()],
         };
         let mut all = Vec::from_iter(keys.iter().map(none));
         for (index, disk) in disks.iter().enumerate() {
@@ -112,7 +112,7 @@ impl Copies {
                     rows => {
                         let rows = disk.named(rows)?;
                         for (copies, row) in unread.drain(..rows.len()).zip(rows) {
-                            copies.held[index] = row.map_or(Held::Nothing, Held::Intact);
+                            copies.held[index] = row.map_or(DiskCopy::Nothing, DiskCopy::Intact);
                         }
                     }
                 }
@@ -127,7 +127,7 @@ impl Copies {
 
     /// The intact versions, newest first. Copies without checksums may differ, and then the majority's comes first.
     pub(super) fn versions(&self) -> Vec<&Row> {
-        let mut rows = Vec::from_iter(self.held.iter().filter_map(Held::row));
+        let mut rows = Vec::from_iter(self.held.iter().filter_map(DiskCopy::row));
         rows.sort_by_key(|row| Reverse((row.ballot, row.checksum.is_some(), self.holders(row))));
         rows.dedup_by_key(|row| row.ballot);
         rows
@@ -160,7 +160,7 @@ impl Survivors {
         }
         let flush = if database == Some(Database::ZERO) { self.flush(partition) } else { Ballot::ZERO };
         let has_unknown_ballot = copies.held.iter().any(|held| held.ballot() == Some(Ballot::ZERO));
-        let newest = copies.held.iter().filter_map(Held::ballot).max();
+        let newest = copies.held.iter().filter_map(DiskCopy::ballot).max();
         let Some(newest) = newest.filter(|newest| *newest >= flush || has_unknown_ballot) else {
             return Ok(Choice::default());
         };

@@ -28,7 +28,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::logs;
-use super::postgres::postmaster::{self, Place};
+use super::postgres::postmaster::{self, ServerPaths};
 use crate::http;
 
 /// The capacity of a part's action queue.
@@ -148,7 +148,7 @@ pub(crate) enum Action {
 #[derive(Clone, Debug)]
 pub(super) enum Probe {
     /// The database is running once its `postmaster.pid` says that it is ready.
-    Database(Place),
+    Database(ServerPaths),
     /// The part is running once the URL gives any HTTP response.
     Http(http::Client, String),
 }
@@ -517,7 +517,7 @@ impl Part {
     async fn end_at_once(&mut self) {
         let Some(mut process) = self.process.take() else { return };
         match &self.spec.probe {
-            Probe::Database(Place { data, .. }) => {
+            Probe::Database(ServerPaths { data, .. }) => {
                 postmaster::kill_all(data, process.pid);
                 let _ = process.child.wait().await;
                 if !postmaster::gone(data).await {
@@ -591,7 +591,7 @@ mod tests {
                 super::super::death::with_parent(&mut command, Signal::SIGKILL);
                 command
             }),
-            probe: Probe::Database(Place { data: dir.to_owned(), socket: dir.join("socket") }),
+            probe: Probe::Database(ServerPaths { data: dir.to_owned(), socket: dir.join("socket") }),
             start_deadline: Duration::from_secs(60),
             stop: STOP,
             pauses: BackoffPolicy::new(Duration::from_millis(1), Duration::from_millis(8), 0.0).unwrap(),

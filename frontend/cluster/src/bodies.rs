@@ -152,12 +152,12 @@ impl Bodies {
 }
 
 /// Fetched bytes, which count against the memory limit until they are dropped.
-struct Held {
+struct FetchedBytes {
     bytes: Vec<u8>,
     _memory: Option<OwnedSemaphorePermit>,
 }
 
-impl AsRef<[u8]> for Held {
+impl AsRef<[u8]> for FetchedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -370,7 +370,7 @@ impl Cluster {
             bytes.extend_from_slice(&piece?.data);
             self.bodies.pieces_fetched.fetch_add(1, Ordering::Relaxed);
         }
-        Ok(Bytes::from_owner(Held { bytes, _memory: memory }))
+        Ok(Bytes::from_owner(FetchedBytes { bytes, _memory: memory }))
     }
 
     /// Downloads `range` of piece `nth` of a body, and checks it. The replica in `source` is asked

@@ -44,24 +44,24 @@ pub trait Inspect: Send + Sync {
 }
 
 /// One replica's version of a key.
-pub enum Held {
+pub enum ReplicaCopy {
     Row(Row),
     Nothing,
     NoAnswer,
 }
 
 /// Asks every replica of a key for its own copy. Repairs nothing.
-pub async fn copies(workers: &dyn Inspect, key: &Key) -> Vec<(WorkerId, Held)> {
+pub async fn copies(workers: &dyn Inspect, key: &Key) -> Vec<(WorkerId, ReplicaCopy)> {
     let Some(ring) = workers.ring() else { return Vec::new() };
     let replicas = ring.assignment(key.partition()).everyone();
     let asked = replicas.into_iter().map(|index| copy(workers, &ring.members[usize::from(index)], key));
     join_all(asked).await
 }
 
-async fn copy(workers: &dyn Inspect, worker: &Member, key: &Key) -> (WorkerId, Held) {
+async fn copy(workers: &dyn Inspect, worker: &Member, key: &Key) -> (WorkerId, ReplicaCopy) {
     let held = match workers.rows(worker, key.partition(), &[key.hash()]).await {
-        Some(mut rows) => rows.pop().flatten().map_or(Held::Nothing, Held::Row),
-        None => Held::NoAnswer,
+        Some(mut rows) => rows.pop().flatten().map_or(ReplicaCopy::Nothing, ReplicaCopy::Row),
+        None => ReplicaCopy::NoAnswer,
     };
     (worker.id.clone(), held)
 }

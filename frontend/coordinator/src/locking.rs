@@ -32,17 +32,17 @@ pub fn begin(
     let event = if intent.only_reads() { Event::BeginRead } else { Event::Begin };
     let granted =
         ask(OpError::MOVING.into(), |granted| send(event(Lock { id, keys, optional, need, granted })));
-    let locks = Box::new(Held { id, send, is_committed: false });
+    let locks = Box::new(TransactionLocks { id, send, is_committed: false });
     Box::pin(async move { Ok(Locked { versions: granted.await.map_err(CommitError::refusal)?, locks }) })
 }
 
-struct Held<F: Fn(Event)> {
+struct TransactionLocks<F: Fn(Event)> {
     id: TransactionId,
     send: F,
     is_committed: bool,
 }
 
-impl<F: Fn(Event) + Send> Locks for Held<F> {
+impl<F: Fn(Event) + Send> Locks for TransactionLocks<F> {
     fn extend(&mut self, keys: Vec<Key>) -> BoxFuture<'static, Result<Versions, CommitError>> {
         let (id, need) = (self.id, Need::Whole);
         ask(OpError::MOVING.into(), |granted| {
@@ -56,7 +56,7 @@ impl<F: Fn(Event) + Send> Locks for Held<F> {
     }
 }
 
-impl<F: Fn(Event)> Drop for Held<F> {
+impl<F: Fn(Event)> Drop for TransactionLocks<F> {
     fn drop(&mut self) {
         if !self.is_committed {
             (self.send)(Event::Abort(self.id));

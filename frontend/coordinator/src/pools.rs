@@ -39,18 +39,18 @@ impl Default for Pools {
 pub struct Pool(Arc<Semaphore>);
 
 /// One place in a [`Pool`], which is given back when it is dropped.
-pub type Place = OwnedSemaphorePermit;
+pub type PoolPermit = OwnedSemaphorePermit;
 
 impl Pool {
     pub fn new(places: usize) -> Self {
         Self(Arc::new(Semaphore::new(places)))
     }
 
-    pub fn try_enter(&self) -> Option<Place> {
+    pub fn try_enter(&self) -> Option<PoolPermit> {
         self.0.clone().try_acquire_owned().ok()
     }
 
-    pub async fn enter(&self) -> Place {
+    pub async fn enter(&self) -> PoolPermit {
         self.0.clone().acquire_owned().await.expect("nobody closes it")
     }
 }

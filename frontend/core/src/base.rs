@@ -7,7 +7,7 @@
 
 use smallvec::SmallVec;
 use tercet_common::damage::{Flaw, Tally, Vote, is_unconfirmed};
-use tercet_common::message::Held;
+use tercet_common::message::ReplicaVersion;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{PartitionId, Promise, Refusal, ReplicaReply, ReplicaRequest};
 
@@ -25,7 +25,7 @@ pub(super) struct Base {
     pub(super) promise: Promise,
     pub(super) generation: u64,
     pub(super) asked: SmallVec<[(WorkerIx, Asked); 3]>,
-    pub(super) answers: SmallVec<[(WorkerIx, Held); 3]>,
+    pub(super) answers: SmallVec<[(WorkerIx, ReplicaVersion); 3]>,
     /// Each answering replica's vote, from which damaged copies are judged. There is one for each of the
     /// `answers`.
     pub(super) votes: SmallVec<[Vote; 3]>,
@@ -40,7 +40,7 @@ pub(super) enum Asked {
 }
 
 impl Base {
-    fn add(&mut self, worker: WorkerIx, flaw: Option<Flaw>, held: Held) {
+    fn add(&mut self, worker: WorkerIx, flaw: Option<Flaw>, held: ReplicaVersion) {
         self.votes.push(held.vote(worker, flaw));
         self.answers.push((worker, held));
     }

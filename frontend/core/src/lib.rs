@@ -71,7 +71,7 @@ use std::time::Duration;
 
 use hashbrown::HashMap;
 pub use tercet_common::WorkerIx;
-use tercet_common::message::Held;
+use tercet_common::message::ReplicaVersion;
 use tercet_common::pages::Pager;
 use tercet_common::{
     Ballot, Body, Content, Epoch, Incarnation, Key, PartitionId, Refusal, ReplicaReply, ReplicaRequest, Row,
@@ -907,7 +907,7 @@ impl Core {
     /// Checks that the ballots and vector clocks in the replicas' answers do not contradict each other
     /// (`docs/protocol/writes.md#vector-clocks`). Where they do, the worker with the lower version is sent the
     /// higher one as it is, and keeps both for people to look at.
-    fn check_clocks(&mut self, epoch: Epoch, answers: &[(WorkerIx, Held)]) {
+    fn check_clocks(&mut self, epoch: Epoch, answers: &[(WorkerIx, ReplicaVersion)]) {
         let rows = || answers.iter().filter_map(|(worker, held)| Some((*worker, held.row.as_ref()?)));
         let pairs = rows().flat_map(|(_, higher)| rows().map(move |(worker, lower)| (worker, lower, higher)));
         let wrong =

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use smallvec::SmallVec;
-use tercet_common::message::Held;
+use tercet_common::message::ReplicaVersion;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Ballot, Key, PartitionId, ReplicaReply, ReplicaRequest, Row};
 
@@ -50,7 +50,7 @@ struct Asked {
 enum State {
     Pending,
     Failed,
-    Answered(Held),
+    Answered(ReplicaVersion),
 }
 
 /// The conclusion that a read can draw from the replicas' answers so far.
@@ -231,7 +231,7 @@ impl Core {
             State::Answered(held) => Some((a.worker, held.clone())),
             _ => None,
         });
-        let held: Vec<(WorkerIx, Held)> = held.collect();
+        let held: Vec<(WorkerIx, ReplicaVersion)> = held.collect();
         let highest = held.iter().filter_map(|(_, held)| held.row.clone()).max_by_key(|row| row.ballot);
         let Some(row) = highest else { return };
         let stale: Vec<_> =
@@ -362,7 +362,7 @@ fn verdict(read: &Read, group: &Group) -> Verdict {
         State::Answered(held) => Some((a.worker, a.digest, held)),
         _ => None,
     });
-    let answers: SmallVec<[(WorkerIx, bool, &Held); 3]> = answers.collect();
+    let answers: SmallVec<[(WorkerIx, bool, &ReplicaVersion); 3]> = answers.collect();
     let has_answered = |w: WorkerIx| answers.iter().any(|(worker, ..)| *worker == w);
     let enough = match read.op.level {
         ReadLevel::Quorum => group.is_quorum(has_answered),

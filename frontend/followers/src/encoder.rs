@@ -52,7 +52,7 @@ pub struct Chunk {
 /// The position at which the encoding of a snapshot's page continues: the index of a row, and of an element in its
 /// value.
 #[derive(Clone, Copy, Default)]
-struct Place {
+struct ResumePoint {
     row: usize,
     element: usize,
 }
@@ -63,7 +63,7 @@ pub struct SnapshotEncoder {
     format: Format,
     /// The page that was read last, and its number.
     page: Option<(Arc<Page>, u64)>,
-    place: Place,
+    place: ResumePoint,
 }
 
 impl SnapshotEncoder {
@@ -74,7 +74,7 @@ impl SnapshotEncoder {
     }
 
     pub(crate) fn new(snapshot: OpenSnapshot, format: Format) -> Self {
-        Self { snapshot, format, page: None, place: Place::default() }
+        Self { snapshot, format, page: None, place: ResumePoint::default() }
     }
 
     /// The next chunk, or `None` after the last. A value that is too large for a saved file is an error.
@@ -88,7 +88,7 @@ impl SnapshotEncoder {
                 None => 0,
             };
             let page = retry_through_outage(|| coordinator.snapshot_page(id, number)).await?;
-            (self.page, self.place) = (Some((page, number)), Place::default());
+            (self.page, self.place) = (Some((page, number)), ResumePoint::default());
         };
         let (format, place) = (&self.format, self.place);
         let attempt = || {
@@ -119,7 +119,7 @@ async fn retry_through_outage<T, F: Future<Output = Result<T, SnapshotError>>>(
     }
 }
 
-fn row_at(page: &Page, Place { row, .. }: Place) -> Option<&Row> {
+fn row_at(page: &Page, ResumePoint { row, .. }: ResumePoint) -> Option<&Row> {
     page.rows.iter().chain(&page.media_types).nth(row).map(Arc::as_ref)
 }
 
@@ -128,8 +128,8 @@ fn encode(
     coordinator: &Coordinator,
     format: &Format,
     page: &Page,
-    mut place: Place,
-) -> Result<(Chunk, Place), SnapshotError> {
+    mut place: ResumePoint,
+) -> Result<(Chunk, ResumePoint), SnapshotError> {
     let mut chunk = Chunk { bytes: Vec::new(), version: file::VERSION_MIN, selected: None };
     while let Some(row) = row_at(page, place).filter(|_| chunk.bytes.len() < CHUNK_BYTES) {
         if let Format::File { is_saved: true } = format {
@@ -150,8 +150,8 @@ fn encode(
             }
         }
         place = match pushed.flatten() {
-            Some(element) => Place { element, ..place },
-            None => Place { row: place.row + 1, element: 0 },
+            Some(element) => ResumePoint { element, ..place },
+            None => ResumePoint { row: place.row + 1, element: 0 },
         };
     }
     Ok((chunk, place))

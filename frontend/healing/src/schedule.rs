@@ -208,7 +208,7 @@ impl Backlog {
 
 /// The schedule's state of one partition.
 #[derive(Default)]
-struct Place {
+struct PartitionEntry {
     /// The partition's replicas, including both sides of a ring change. It is empty until they are known.
     workers: Vec<WorkerIx>,
     joint: bool,
@@ -270,7 +270,7 @@ impl Running {
 /// The waiting and running healing tasks.
 pub struct Schedule {
     tuning: Tuning,
-    places: Vec<Place>,
+    places: Vec<PartitionEntry>,
     waiting: BTreeMap<(Kind, Work), Waiting>,
     /// The running tasks, indexed by their [`Group`].
     running: [Running; 3],
@@ -294,7 +294,7 @@ impl Schedule {
         Self {
             tuning,
             places: (0..PARTITIONS)
-                .map(|_| Place { routine_deadline: SET_ASIDE_MAX, ..Place::default() })
+                .map(|_| PartitionEntry { routine_deadline: SET_ASIDE_MAX, ..PartitionEntry::default() })
                 .collect(),
             waiting: BTreeMap::new(),
             running: Default::default(),

@@ -66,7 +66,7 @@ pub struct Peer {
 
 /// A tenure that this frontend has begun and not dropped yet. It is listed even after it has ended, so that no tenure
 /// begins twice.
-pub struct Held {
+pub struct OwnTenure {
     pub shard: Shard,
     /// Whether the tenure has served no command for a long time although the workers are healthy.
     pub is_stuck: bool,
@@ -84,7 +84,7 @@ pub struct Situation<'a> {
     pub leader: Option<Active>,
     pub me: Active,
     pub own: Report,
-    pub held: Vec<Held>,
+    pub held: Vec<OwnTenure>,
     pub peers: Vec<Peer>,
     /// The other ready frontends, as the leader of several shards has listed them last.
     pub listed: Vec<Active>,
@@ -201,7 +201,7 @@ impl Reconciler {
             true => self.lead(it, &mut actions),
             false => self.follow(it, &mut actions),
         }
-        for Held { shard, is_stuck, .. } in &it.held {
+        for OwnTenure { shard, is_stuck, .. } in &it.held {
             // The others look for a tenure at the address in the configuration, and only a new tenure changes that.
             let has_moved = shard.active.address != it.me.address;
             let ending = (*is_stuck || has_moved)

@@ -35,7 +35,7 @@ impl UnixListener {
     /// A socket that a dead process has left at `path` is replaced. A live one, or another kind of file, is an
     /// error.
     pub async fn bind(path: &Path, mode: u32) -> io::Result<Self> {
-        if check_free(path).await? == Place::Stale {
+        if check_free(path).await? == Occupant::Stale {
             fs::remove_file(path)?;
         }
         let socket = UnixSocket::new_stream()?;
@@ -75,22 +75,22 @@ pub fn refuse(stream: UnixStream, message: &[u8]) {
 
 /// What is at a path where a socket can be made.
 #[derive(Debug, PartialEq, Eq)]
-enum Place {
+enum Occupant {
     Empty,
     /// A socket is there on which nobody listens.
     Stale,
 }
 
 /// Fails if something is at `path` that must not be removed.
-async fn check_free(path: &Path) -> io::Result<Place> {
+async fn check_free(path: &Path) -> io::Result<Occupant> {
     match fs::symlink_metadata(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Place::Empty),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Occupant::Empty),
         Err(error) => return Err(error),
         Ok(file) if file.file_type().is_socket() => {}
         Ok(_) => return Err(io::Error::new(ErrorKind::AlreadyExists, "a file that is no socket is there")),
     }
     match UnixStream::connect(path).await {
-        Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(Place::Stale),
+        Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(Occupant::Stale),
         // A full backlog shows as `WouldBlock`.
         Err(error) if error.kind() != ErrorKind::WouldBlock => Err(error),
         _ => Err(io::Error::new(ErrorKind::AddrInUse, "another program listens there")),

@@ -3,7 +3,7 @@
 
 use tercet_commands::CommandError;
 use tercet_common::Databases;
-use tercet_coordinator::pools::Place;
+use tercet_coordinator::pools::PoolPermit;
 use tercet_coordinator::{Coordinator, Transaction};
 use tercet_os::thread::{block_on, spawn_blocking};
 use tercet_proto::trace;
@@ -23,7 +23,7 @@ pub(crate) enum Start {
 /// A token that proves that its holder runs on one of the threads for programs, and so may block.
 pub(crate) struct Thread {
     runtime: Handle,
-    _place: Place,
+    _place: PoolPermit,
 }
 
 impl Thread {

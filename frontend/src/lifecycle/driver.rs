@@ -30,7 +30,7 @@ use super::health::{self, Health};
 use super::peers::{Peers, Upstream, polls};
 use super::reported_claims::ReportedClaims;
 use super::retention::PeerRetention;
-use super::tenure::Held;
+use super::tenure::TenureHandle;
 use super::{REPORTS_MAX, RETRY, Route, Shared, TICK, draw_incarnation, mirrors, or_never, settings, wire};
 
 /// How long after its last poll another frontend is forgotten.
@@ -66,7 +66,7 @@ pub(crate) struct Driver {
     pub(super) settings: Settings,
     pub(super) instance: Instance,
     /// The tenures that this frontend holds. All of them run under `instance`.
-    pub(super) held: BTreeMap<Tenure, Held>,
+    pub(super) held: BTreeMap<Tenure, TenureHandle>,
     proposal: Option<(Box<RingConfig>, BoxFuture<'static, ()>)>,
     /// The placement of shards on frontends: this frontend's own while it leads, and otherwise the last one that any
     /// leader of several shards has reported.
@@ -179,7 +179,7 @@ impl Driver {
         self.instance.shards().is_some()
     }
 
-    pub(super) fn running(&self) -> impl Iterator<Item = &Held> {
+    pub(super) fn running(&self) -> impl Iterator<Item = &TenureHandle> {
         self.held.values().filter(|held| held.stage() != Stage::Released)
     }
 
@@ -279,7 +279,7 @@ impl Driver {
 
     fn step(&mut self) {
         let now = self.origin.elapsed();
-        self.held.values_mut().for_each(Held::refresh);
+        self.held.values_mut().for_each(TenureHandle::refresh);
         self.workers = self.survey_workers();
         if let Some(ring) = self.ring.clone() {
             self.learn_leader(&ring, now);
@@ -314,7 +314,7 @@ impl Driver {
             failure: None,
             is_trusted: !ring.is_sharded(),
         });
-        let held = self.held.values().map(|held| reconciler::Held {
+        let held = self.held.values().map(|held| reconciler::TenureHandle {
             shard: held.shard.clone(),
             is_stuck: held.watchdog.is_stuck(),
             database: held.coordinator.numbering().stored(Database::ZERO),
@@ -350,7 +350,7 @@ impl Driver {
         for action in actions {
             match action {
                 Action::Begin(shard) => {
-                    let held = Held::begin(
+                    let held = TenureHandle::begin(
                         shard,
                         ring.clone(),
                         &self.instance,
@@ -497,7 +497,7 @@ impl Driver {
 
     fn facts(&self, has_uplink: bool) -> Facts {
         let (gateway, is_sharded) = (&self.instance.gateways.resp, self.is_sharded());
-        let only = self.held.get(&Tenure::ONLY).map(Held::stage);
+        let only = self.held.get(&Tenure::ONLY).map(TenureHandle::stage);
         let leader = self.leader().and_then(|leader| self.peers.contacts.all.get(&leader.incarnation));
         let follows = !is_sharded && leader.is_some_and(|leader| leader.failure.is_none());
         Facts {

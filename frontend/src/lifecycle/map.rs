@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use tercet_common::shards::Shard;
 use tercet_common::shards::plan::Stage;
 use tercet_common::{Incarnation, RingConfig, metrics};
-use tercet_coordinator::shards::{Neighbour, Place, ShardMap, Shards};
+use tercet_coordinator::shards::{Neighbour, ShardMap, ShardOwner, Shards};
 use tercet_coordinator::status::{FrontendStatus, ShardStatus, is_same_address};
 use tercet_proto::frontends::Report;
 use tercet_session::command::server::update_frontends;
@@ -63,9 +63,10 @@ impl Driver {
         let is_same = neighbours.iter().map(Arc::as_ptr).eq(old.neighbours.iter().map(Arc::as_ptr))
             && places == old.places
             && ring.epoch.0 == old.ring_epoch;
-        let arrived =
-            places.iter().filter(|at| matches!(at.1, Place::Here(_)) && !old.places.contains(at)).count()
-                as u64;
+        let arrived = places
+            .iter()
+            .filter(|at| matches!(at.1, ShardOwner::Here(_)) && !old.places.contains(at))
+            .count() as u64;
         let new = ShardMap {
             places,
             ring_epoch: ring.epoch.0,
@@ -92,13 +93,13 @@ impl Driver {
         self.placement.frontends.iter().filter(|report| report.incarnation != self.me.0)
     }
 
-    fn place_of(&self, shard: &Shard, neighbours: &[Arc<Neighbour>]) -> Place {
+    fn place_of(&self, shard: &Shard, neighbours: &[Arc<Neighbour>]) -> ShardOwner {
         if let Some(state) = self.held.get(&shard.tenure()).map(|held| &held.state) {
             return state
                 .own
                 .clone()
                 .filter(|_| state.stage < Stage::Released)
-                .map_or(Place::Pending, Place::Here);
+                .map_or(ShardOwner::Pending, ShardOwner::Here);
         }
         let id = shard.active.incarnation;
         let is_served = self.placement.serving.contains(&wire::tenure(shard.tenure()))
@@ -107,7 +108,7 @@ impl Driver {
             .iter()
             .find(|other| is_served && other.incarnation == id)
             .cloned()
-            .map_or(Place::Moving, Place::There)
+            .map_or(ShardOwner::Moving, ShardOwner::There)
     }
 
     /// Gives the gateway the list of frontends that the status shows. Active ones come in the order of their first
@@ -121,7 +122,7 @@ impl Driver {
                     ShardStatus {
                         first_slot,
                         last_slot,
-                        served: matches!(place, Place::Here(_) | Place::There(_)),
+                        served: matches!(place, ShardOwner::Here(_) | ShardOwner::There(_)),
                     }
                 },
             );

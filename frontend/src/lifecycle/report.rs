@@ -15,7 +15,7 @@ use tercet_membership::{Health, Standing};
 use tercet_proto::frontends::{HandoverState, Phase, Placement, Release, Report};
 
 use super::election::Workers;
-use super::tenure::Held;
+use super::tenure::TenureHandle;
 use super::{Driver, retention, wire};
 
 /// A worker's test commit counts as slow once it has run for this long. While most workers have a slow commit, no
@@ -27,7 +27,7 @@ impl Driver {
     /// adds those.
     pub(super) fn report(&self) -> Report {
         let config = &self.shared.config;
-        let phase = match self.held.get(&Tenure::ONLY).map(Held::stage) {
+        let phase = match self.held.get(&Tenure::ONLY).map(TenureHandle::stage) {
             None if self.is_sharded() => Phase::Sharded,
             None => Phase::Standby,
             Some(Stage::Serving) => Phase::Active,

@@ -44,7 +44,7 @@ pub(super) struct State {
 }
 
 /// The driver's handle to a tenure of one shard that this frontend holds. Dropping it ends the tenure.
-pub(super) struct Held {
+pub(super) struct TenureHandle {
     pub(super) shard: Shard,
     pub(super) cluster: Arc<Cluster>,
     pub(super) coordinator: Coordinator,
@@ -59,7 +59,7 @@ pub(super) struct Held {
     began: Instant,
 }
 
-impl Held {
+impl TenureHandle {
     pub(super) fn begin(
         shard: Shard,
         ring: Arc<RingConfig>,
@@ -128,7 +128,7 @@ impl Held {
     }
 }
 
-/// The task that runs a tenure. It outlives its [`Held`] until the last operation has its answer.
+/// The task that runs a tenure. It outlives its [`TenureHandle`] until the last operation has its answer.
 struct Task {
     cluster: Arc<Cluster>,
     coordinator: Coordinator,

@@ -34,7 +34,7 @@ use tercet_harness::progress::Progress;
 use self::cli::Args;
 use self::machine::Machine;
 use self::rows::{Bench, ROWS, Report};
-use self::systems::Place;
+use self::systems::Installation;
 
 /// Vectors are searched in this process, and their speed depends on where the allocator puts them.
 #[global_allocator]
@@ -55,7 +55,7 @@ async fn measure(args: &Args) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let (rows, settings) = (args.rows(), args.settings());
-    let place = Place {
+    let place = Installation {
         dir: args.dir.clone().unwrap_or_else(std::env::temp_dir),
         postgres: postgres_programs(args.postgres_bin.as_deref())?,
         delay: Duration::from_millis(args.delay_ms),

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use tercet_common::{Content, DataType, Database, KeyHash, Row, UnixMillis, VectorClock};
 use tercet_core::op::ReadLevel;
-use tercet_worker::store::{Place, Store};
+use tercet_worker::store::{RowAddress, Store};
 
 use crate::agenda::MILLISECOND;
 use crate::model::Command;
@@ -102,7 +102,7 @@ impl World {
         self.plan_damage();
     }
 
-    fn damage_copy(&mut self, nth: usize, place: Place) {
+    fn damage_copy(&mut self, nth: usize, place: RowAddress) {
         let (disk, random) = (self.workers[nth].disk.clone(), &mut self.random);
         let has_body = disk.peek(place.0, place.1).row.is_some_and(|row| row.content.body().is_some());
         let how = random.below(20);

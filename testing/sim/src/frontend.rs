@@ -18,8 +18,8 @@ use crate::driver::Driver;
 use crate::network::Stream;
 use crate::ring::Configuration;
 use crate::ring_manager::RingManager;
-use crate::shards::held::Held;
 use crate::shards::host::Host;
+use crate::shards::tenure::SimulatedTenure;
 use crate::tasks::Tasks;
 use crate::tenure::Tenure;
 
@@ -49,7 +49,7 @@ pub(crate) struct Frontend {
     /// [`crate::shards`].
     pub process: usize,
     pub host: Option<Host>,
-    pub held: Option<Held>,
+    pub held: Option<SimulatedTenure>,
     /// The time until which the process is paused and handles no event.
     pub paused_until: Time,
     /// The time until which the process acts on no new configuration.
@@ -166,7 +166,7 @@ impl Frontend {
 
     /// Whether this frontend is a shard's tenure that has ended, and so does no more background work.
     pub(crate) fn has_ended(&self) -> bool {
-        self.held.as_ref().is_some_and(Held::has_ended)
+        self.held.as_ref().is_some_and(SimulatedTenure::has_ended)
     }
 
     /// Returns the identity of this frontend's present connection to a worker. `nth` is the frontend's own index.

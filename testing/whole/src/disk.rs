@@ -17,8 +17,8 @@ use tercet_common::{
 use tercet_proto::v1::{RegisterRecord, RingConfiguration};
 use tercet_worker::store::{
     self, CommitBatch, CommitOutcome, Conflict, Counts, ListOptions, Listing, Loaded, LooseBody, MemoryDisk,
-    MemoryStore, Page, PartitionChange, PieceOf, Place, Reserve, RingRegister, RowId, ScanOptions, Share,
-    Store, StoreError, Stretch, Usage,
+    MemoryStore, Page, PartitionChange, PieceOf, Reserve, RingRegister, RowAddress, RowId, ScanOptions,
+    Share, Store, StoreError, Stretch, Usage,
 };
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -42,7 +42,7 @@ pub(crate) struct Disk {
 }
 
 /// The ballot of each cold row, by the row's place. Only these versions take space on a disk of limited size.
-pub(crate) type ColdRows = Arc<BTreeMap<Place, Ballot>>;
+pub(crate) type ColdRows = Arc<BTreeMap<RowAddress, Ballot>>;
 
 /// The size limit of a simulated disk. Only cold rows count against it. No client writes those again, so only copies
 /// and repairs can fill the disk, and no client may be refused because of it.
@@ -279,7 +279,7 @@ impl Store for SlowStore {
         fn keep_piece(at: PieceOf, piece: Piece) -> ();
         fn read_piece(at: PieceOf) -> Option<Piece>;
         fn check_files(share: Share) -> ();
-        fn find_body(place: Place, body: Body) -> Option<Body>;
+        fn find_body(place: RowAddress, body: Body) -> Option<Body>;
         fn loose_bodies() -> Vec<LooseBody>;
         fn drop_bodies(bodies: Vec<LooseBody>) -> ();
         fn keep_conflict(conflict: Conflict) -> bool;

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Engine;
 use crate::replica::{Answer, Arrival};
-use crate::store::{LooseBody, PieceOf, Place, StoreError, body_place};
+use crate::store::{LooseBody, PieceOf, RowAddress, StoreError, body_place};
 
 /// The most pieces of large values that are stored or read at once, across all frontends. It bounds the memory for
 /// large values.
@@ -36,7 +36,7 @@ const URGENCY_RISE: Duration = Duration::from_secs(300);
 /// The number under which the bodies are reported to the scheduler, in place of a shard. The flushed rows have 0.
 const REPORTER: u16 = 1;
 
-type Name = (Place, BodyId);
+type Name = (RowAddress, BodyId);
 
 pub(super) struct Bodies {
     turns: Semaphore,
@@ -170,7 +170,7 @@ impl Engine {
 
     /// Looks for a whole body, and protects it for [`SPARED`]. A put is sent once a quorum has its body, so at the
     /// slowest replica the last pieces may still be on their way to the disk. This waits for them, which spares a repair.
-    async fn find_body(&self, place: Place, body: Body) -> Result<Option<Body>, StoreError> {
+    async fn find_body(&self, place: RowAddress, body: Body) -> Result<Option<Body>, StoreError> {
         let lock = &self.bodies.deleting[place.0.index()];
         let find = async || {
             let _no_deletion = lock.read().await;

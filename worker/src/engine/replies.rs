@@ -167,7 +167,7 @@ fn sync_weight(reply: &SyncReply) -> usize {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
-    use tercet_common::message::Held;
+    use tercet_common::message::ReplicaVersion;
     use tercet_common::{Content, Database, Key, Promise, VectorClock};
 
     use super::*;
@@ -182,7 +182,7 @@ mod tests {
             content: Content::string(vec![0; bytes], None),
             checksum: None,
         };
-        ReplicaReply::Version(Box::new(Held {
+        ReplicaReply::Version(Box::new(ReplicaVersion {
             ballot: row.ballot,
             row: Some(row),
             gc_threshold: tercet_common::Ballot::ZERO,

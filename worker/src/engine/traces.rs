@@ -4,7 +4,7 @@ use tercet_common::{Ballot, ReplicaReply, ReplicaRequest};
 use tercet_proto::BATCH_LEN_MAX;
 use tercet_proto::trace::{Span, Table, describe};
 
-use crate::store::{CommitBatch, CommitOutcome, Place};
+use crate::store::{CommitBatch, CommitOutcome, RowAddress};
 
 /// The unanswered traced requests, by caller and request id.
 #[derive(Default)]
@@ -13,7 +13,7 @@ pub(crate) struct Traces(Table<(u64, u64), Traced>);
 struct Traced {
     spans: Vec<Span>,
     /// The place and ballot of the version that the traced request writes, if it is a put.
-    put: Option<(Place, Ballot)>,
+    put: Option<(RowAddress, Ballot)>,
 }
 
 impl Traces {
@@ -42,7 +42,7 @@ impl Traces {
     /// Starts a span for each traced put that this batch stores, by itself or merged into a later
     /// one.
     pub(super) fn commit(&self, batch: &CommitBatch) -> Commit {
-        let is_stored = |(place, ballot): (Place, Ballot)| {
+        let is_stored = |(place, ballot): (RowAddress, Ballot)| {
             let found = batch.rows.binary_search_by_key(&place, |write| write.place);
             found.is_ok_and(|at| batch.rows[at].row.ballot >= ballot)
         };

@@ -16,7 +16,7 @@ pub enum Role {
 /// One partition's entry in the worker's ring configuration: its epoch, whether that epoch is joint, and this worker's
 /// role.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Place {
+pub struct PartitionRole {
     pub epoch: Epoch,
     pub joint: bool,
     pub role: Role,
@@ -25,15 +25,15 @@ pub struct Place {
 /// A worker's roles in one configuration. Until it has a configuration, it serves every partition
 /// in every epoch.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Membership(Option<Held>);
+pub struct Membership(Option<KnownRing>);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Held {
+struct KnownRing {
     number: Epoch,
     /// Whether the configuration lists this worker's id with another uuid, that is, with other data. This worker's rows
     /// may then be the last copy of some keys.
     displaced: bool,
-    places: Box<[Place]>,
+    places: Box<[PartitionRole]>,
 }
 
 impl Membership {
@@ -47,10 +47,10 @@ impl Membership {
                 Some(me) if row.next.as_ref().is_some_and(|next| next.contains(&me)) => Role::Joining,
                 _ => Role::Stranger,
             };
-            Place { epoch: row.epoch, joint: row.is_joint(), role }
+            PartitionRole { epoch: row.epoch, joint: row.is_joint(), role }
         };
         let displaced = config.members.iter().any(|member| member.id == *id && !member.is(id, uuid));
-        Self(Some(Held {
+        Self(Some(KnownRing {
             number: config.epoch,
             displaced,
             places: PartitionId::all().take(config.partitions.len()).map(place).collect(),
@@ -67,7 +67,7 @@ impl Membership {
         self.0.as_ref().is_some_and(|held| held.displaced)
     }
 
-    pub fn place(&self, partition: PartitionId) -> Option<Place> {
+    pub fn place(&self, partition: PartitionId) -> Option<PartitionRole> {
         self.0.as_ref().map(|held| held.places[partition.index()])
     }
 

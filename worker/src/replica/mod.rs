@@ -66,7 +66,7 @@ pub use self::commit::CommitId;
 use self::conflict::Conflicts;
 pub use self::damage::DamageReport;
 use self::lease::Leases;
-pub use self::membership::{Membership, Place, Role};
+pub use self::membership::{Membership, PartitionRole, Role};
 use self::partition::Partition;
 pub use self::read::ReadId;
 use self::reads::{LookUp, ReadQueue};

@@ -14,7 +14,7 @@ use super::barrier::{Barrier, Mark};
 use super::change::Change;
 use super::copying::Copying;
 use super::damage::Finding;
-use super::membership::{Place, Role};
+use super::membership::{PartitionRole, Role};
 use super::read::ReadRequest;
 use super::scan::Scan;
 use super::{RowId, Ticket, fence};
@@ -116,7 +116,7 @@ impl Partition {
 
     /// Applies the partition's entry in a new ring configuration: raises the promise to its epoch, and starts or drops
     /// the copy state. Returns whether the worker has just become a joining replica.
-    pub(super) fn hold(&mut self, place: Place, raised: &mut u64) -> bool {
+    pub(super) fn hold(&mut self, place: PartitionRole, raised: &mut u64) -> bool {
         self.raise(fence(place.epoch), raised);
         let copying = self.copying.filter(|copying| copying.since == place.epoch);
         self.copying = (place.role == Role::Joining)

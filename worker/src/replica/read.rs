@@ -1,7 +1,7 @@
 //! Reads of committed state: from the cache, or from the database in batches.
 
 use tercet_common::damage::Flaw;
-use tercet_common::message::Held;
+use tercet_common::message::ReplicaVersion;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Epoch, Key, KeyHash, PartitionId, Refusal, ReplicaReply, Row};
 
@@ -67,7 +67,7 @@ impl Replica {
         let counts = |ballot| ballot > flush && !partition.hides(hash, ballot);
         let lacks_pieces =
             |ballot| partition.damaged.get(&hash).is_some_and(|found| found.pieces_of == Some(ballot));
-        let at = |ballot| Held { ballot, ..Held::default() };
+        let at = |ballot| ReplicaVersion { ballot, ..ReplicaVersion::default() };
         let stored = if mutants::on(Mutant::DamagedAsMissing) { stored.or(Ok(None)) } else { stored };
         let (held, flaw) = match stored {
             Ok(Some(row)) if row.key != wanted.key && !partition.hides(hash, row.ballot) => {
@@ -79,12 +79,12 @@ impl Replica {
             Ok(Some(row)) if counts(row.ballot) => {
                 // The reader compares the bytes of rows without a checksum.
                 let is_wanted = !wanted.digest || row.checksum.is_none();
-                (Held { row: is_wanted.then(|| row.outlined()), ..at(row.ballot) }, None)
+                (ReplicaVersion { row: is_wanted.then(|| row.outlined()), ..at(row.ballot) }, None)
             }
             Err(Damage::Value(ballot)) if counts(ballot) => (at(ballot), Some(Flaw::Value)),
-            Err(Damage::Header) => (Held::default(), Some(Flaw::Header)),
+            Err(Damage::Header) => (ReplicaVersion::default(), Some(Flaw::Header)),
             // Absent, or flushed: a tombstone at the flush.
-            _ => (Held { gc_threshold: partition.gc_threshold, ..at(flush) }, None),
+            _ => (ReplicaVersion { gc_threshold: partition.gc_threshold, ..at(flush) }, None),
         };
         Ok(
             match Flaw::combined(

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use smallvec::smallvec;
-use tercet_common::message::Held;
+use tercet_common::message::ReplicaVersion;
 use tercet_common::{
     Assignment, Content, Database, Incarnation, Key, Member, RingConfig, Row, SyncReply, SyncRequest, Term,
     VectorClock, WorkerId,
@@ -97,7 +97,11 @@ fn refused(refusal: Refusal) -> ReplicaReply {
 }
 
 fn version(row: Row) -> ReplicaReply {
-    ReplicaReply::Version(Box::new(Held { ballot: row.ballot, row: Some(row), gc_threshold: Ballot::ZERO }))
+    ReplicaReply::Version(Box::new(ReplicaVersion {
+        ballot: row.ballot,
+        row: Some(row),
+        gc_threshold: Ballot::ZERO,
+    }))
 }
 
 fn absent() -> ReplicaReply {

@@ -12,7 +12,7 @@ use tercet_common::{
     PartitionId, Promise, Row, Term, UnixMillis, VectorClock,
 };
 
-use super::{Place, StoreError};
+use super::{RowAddress, StoreError};
 
 /// The version of the binary formats in the worker's `bytea` columns. It is stored in `tercet.identity`.
 pub(super) const FORMAT_VERSION: i32 = 1;
@@ -67,7 +67,7 @@ fn be_u64(bytes: &[u8]) -> u64 {
 }
 
 /// Encodes the places of rows in 18 bytes each: the partition, then the key hash.
-pub(super) fn encode_places(places: impl IntoIterator<Item = Place>) -> Vec<u8> {
+pub(super) fn encode_places(places: impl IntoIterator<Item = RowAddress>) -> Vec<u8> {
     let places = places.into_iter();
     let mut out = Vec::with_capacity(places.size_hint().0 * PLACE_BYTES);
     for (partition, hash) in places {
@@ -77,7 +77,7 @@ pub(super) fn encode_places(places: impl IntoIterator<Item = Place>) -> Vec<u8> 
     out
 }
 
-pub(super) fn decode_places(bytes: &[u8]) -> Result<Vec<Place>, StoreError> {
+pub(super) fn decode_places(bytes: &[u8]) -> Result<Vec<RowAddress>, StoreError> {
     let (places, rest) = bytes.as_chunks::<PLACE_BYTES>();
     let place = |bytes: &[u8; PLACE_BYTES]| {
         let (partition, hash) = bytes.split_first_chunk::<2>()?;

@@ -25,8 +25,8 @@ use tokio::sync::{Notify, oneshot};
 use self::durable::{Durable, Work};
 use super::{
     CommitBatch, CommitOutcome, Conflict, Counts, Damage, DamagedRow, Filling, Identity, ListOptions, Lister,
-    Listing, Loaded, LooseBody, Page, PartitionChange, PartitionRecord, PieceOf, Place, RingRegister, Room,
-    RowId, ScanOptions, Share, Store, StoreError, Stretch, Usage,
+    Listing, Loaded, LooseBody, Page, PartitionChange, PartitionRecord, PieceOf, RingRegister, Room,
+    RowAddress, RowId, ScanOptions, Share, Store, StoreError, Stretch, Usage,
 };
 
 /// A fault to inject into one commit.
@@ -367,7 +367,7 @@ impl MemoryStore {
             }
             let (answer, outcome) = oneshot::channel();
             data.held.insert(seq, (work, answer));
-            Ok(Begun::Held(outcome))
+            Ok(Begun::ReplicaVersion(outcome))
         })
     }
 
@@ -375,7 +375,7 @@ impl MemoryStore {
         match begun {
             Err(error) => CommitOutcome::Aborted(error),
             Ok(Begun::Ended(outcome)) => outcome,
-            Ok(Begun::Held(outcome)) => {
+            Ok(Begun::ReplicaVersion(outcome)) => {
                 let mut unanswered = Unanswered(Some(self));
                 self.disk.0.held.notify_waiters();
                 let outcome = outcome.await.unwrap_or_else(|_| CommitOutcome::Unknown(lost()));
@@ -388,7 +388,7 @@ impl MemoryStore {
 
 enum Begun {
     Ended(CommitOutcome),
-    Held(oneshot::Receiver<CommitOutcome>),
+    ReplicaVersion(oneshot::Receiver<CommitOutcome>),
 }
 
 /// A guard that loses the store if a commit's future is dropped before its answer, because that commit's outcome is
@@ -644,7 +644,7 @@ impl Store for MemoryStore {
         Box::pin(async { self.with(|_| Ok(())) })
     }
 
-    fn find_body(&self, place: Place, body: Body) -> BoxFuture<'_, Result<Option<Body>, StoreError>> {
+    fn find_body(&self, place: RowAddress, body: Body) -> BoxFuture<'_, Result<Option<Body>, StoreError>> {
         Box::pin(async move { self.with(|data| Ok(data.durable.find_body(place, body))) })
     }
 

@@ -24,7 +24,7 @@ use hashbrown::hash_map::Entry;
 use smallvec::SmallVec;
 use tercet_common::{Ballot, Database, Databases, KeyHash, PARTITIONS, PartitionId, Row};
 
-use super::Place;
+use super::RowAddress;
 
 /// The limit on the total weight of the memtable's rows, in bytes. Applying them to the table starts at half of it, and
 /// at the limit new rows bypass the redo log. Startup must wait until all are applied.
@@ -78,7 +78,7 @@ struct Round {
 
 #[derive(Debug, Default)]
 struct Partition {
-    rows: HashMap<KeyHash, Held>,
+    rows: HashMap<KeyHash, MemtableRow>,
     /// The number of this partition's memtable rows that have an expiry time.
     expiring: usize,
     /// The number of this partition's memtable rows in each database. Databases without rows have no entry.
@@ -86,7 +86,7 @@ struct Partition {
 }
 
 #[derive(Debug)]
-struct Held {
+struct MemtableRow {
     row: Arc<Row>,
     /// The journal seq of the commit that wrote the row to the redo log.
     seq: u64,
@@ -114,9 +114,9 @@ struct Logged {
 }
 
 /// Rows to bring into the table, in the order of their places.
-pub(super) type Batch = Vec<(Place, Arc<Row>)>;
+pub(super) type Batch = Vec<(RowAddress, Arc<Row>)>;
 
-impl Held {
+impl MemtableRow {
     fn counts(&self, since: Since) -> bool {
         self.outdated.is_none_or(|nth| nth > since.0)
     }
@@ -146,7 +146,7 @@ impl Memtable {
     /// A row that is not small gains only if it is overwritten before it is applied, and is otherwise written twice. So
     /// such rows get only the room that is spare. Keys that are written often find a place there and keep it, and the
     /// cost rises evenly with the size of the values. On a nearly full disk they go to the table, whose room can be reused.
-    pub(super) fn admits(&self, place: &Place, row: &Row, is_disk_tight: bool) -> bool {
+    pub(super) fn admits(&self, place: &RowAddress, row: &Row, is_disk_tight: bool) -> bool {
         let may_be_overwritten = || match row.key.database() {
             // The slots of the transaction log are used again within seconds.
             Database::TRANSACTIONS => true,
@@ -165,7 +165,7 @@ impl Memtable {
     pub(super) fn insert(
         &mut self,
         seq: u64,
-        rows: impl IntoIterator<Item = (Place, Arc<Row>)>,
+        rows: impl IntoIterator<Item = (RowAddress, Arc<Row>)>,
         bytes: usize,
         now: Instant,
     ) -> bool {
@@ -182,7 +182,7 @@ impl Memtable {
             let partition = &mut self.partitions[place.0.index()];
             let (expires, weight) = (row.content.expires_at().is_some(), row.weight());
             let database = row.key.database();
-            let new = |row| Held { row, seq, outdated: None };
+            let new = |row| MemtableRow { row, seq, outdated: None };
             let old = match partition.rows.entry(place.1) {
                 Entry::Occupied(held) if held.get().row.ballot >= row.ballot => continue,
                 Entry::Occupied(mut held) => Some(held.insert(new(row))),
@@ -211,7 +211,7 @@ impl Memtable {
 
     /// Prefetches the entries that these rows will replace. In a tight loop the cache misses
     /// overlap. The computed sum only forces the loads.
-    fn approach(&self, rows: &[(Place, Arc<Row>)]) {
+    fn approach(&self, rows: &[(RowAddress, Arc<Row>)]) {
         let held: Vec<_> = rows.iter().filter_map(|(place, _)| self.held(place)).collect();
         black_box(held.iter().map(|held| held.row.weight()).sum::<usize>());
     }
@@ -240,12 +240,12 @@ impl Memtable {
     }
 
     /// Returns the memtable's version of a key, or `None` if it has none or a newer one went directly to the table.
-    pub(super) fn get(&self, place: &Place) -> Option<&Row> {
+    pub(super) fn get(&self, place: &RowAddress) -> Option<&Row> {
         self.held(place).filter(|held| held.outdated.is_none()).map(|held| &*held.row)
     }
 
     /// Whether this version of a key, or a newer one, is still waiting to be applied.
-    pub(super) fn holds(&self, place: &Place, ballot: Ballot) -> bool {
+    pub(super) fn holds(&self, place: &RowAddress, ballot: Ballot) -> bool {
         self.held(place).is_some_and(|held| held.row.ballot >= ballot)
     }
 
@@ -259,7 +259,7 @@ impl Memtable {
         View { memtable: self, since }
     }
 
-    fn held(&self, (partition, hash): &Place) -> Option<&Held> {
+    fn held(&self, (partition, hash): &RowAddress) -> Option<&MemtableRow> {
         self.partitions[partition.index()].rows.get(hash)
     }
 
@@ -287,7 +287,7 @@ impl Memtable {
 
     /// Records that a newer version went directly to the table. Earlier table reads still see the
     /// older one here.
-    pub(super) fn outdate(&mut self, (partition, hash): Place, ballot: Ballot) {
+    pub(super) fn outdate(&mut self, (partition, hash): RowAddress, ballot: Ballot) {
         let held = self.partitions[partition.index()].rows.get_mut(&hash);
         if let Some(held) = held.filter(|held| held.row.ballot < ballot) {
             self.outdated += 1;
@@ -296,7 +296,7 @@ impl Memtable {
     }
 
     /// Drops a row because the table has this version or a higher one.
-    fn in_table(&mut self, (partition, hash): Place, ballot: Ballot) {
+    fn in_table(&mut self, (partition, hash): RowAddress, ballot: Ballot) {
         let rows = &mut self.partitions[partition.index()].rows;
         if rows.get(&hash).is_some_and(|held| held.row.ballot <= ballot)
             && let Some(held) = rows.remove(&hash)
@@ -379,7 +379,7 @@ impl Memtable {
     }
 
     /// Records that the batch is durably in the table, or evicted. Rows overwritten meanwhile stay.
-    pub(super) fn applied(&mut self, batch: &[(Place, Arc<Row>)]) {
+    pub(super) fn applied(&mut self, batch: &[(RowAddress, Arc<Row>)]) {
         for (place, row) in batch {
             self.in_table(*place, row.ballot);
         }
@@ -397,10 +397,10 @@ impl Memtable {
 
 /// Divides rows into consecutive parts of at most `rows_max` rows, each of which ends once it weighs `bytes_max`.
 pub(super) fn parts(
-    mut rest: &[(Place, Arc<Row>)],
+    mut rest: &[(RowAddress, Arc<Row>)],
     rows_max: usize,
     bytes_max: usize,
-) -> Vec<&[(Place, Arc<Row>)]> {
+) -> Vec<&[(RowAddress, Arc<Row>)]> {
     let mut parts = Vec::new();
     while !rest.is_empty() {
         let (mut len, mut bytes) = (0, 0);
@@ -424,12 +424,15 @@ impl<'a> View<'a> {
     }
 
     /// The newest version of a key, unless the table that was read had a newer one.
-    pub(super) fn newest(self, place: &Place) -> Option<&'a Row> {
+    pub(super) fn newest(self, place: &RowAddress) -> Option<&'a Row> {
         self.memtable.held(place).filter(|held| held.counts(self.since)).map(|held| &*held.row)
     }
 
     /// The newest versions in a partition from a hash on, unordered.
-    pub(super) fn newest_from(self, (partition, from): Place) -> impl Iterator<Item = (KeyHash, &'a Row)> {
+    pub(super) fn newest_from(
+        self,
+        (partition, from): RowAddress,
+    ) -> impl Iterator<Item = (KeyHash, &'a Row)> {
         let rows = self.memtable.partitions[partition.index()].rows.iter();
         let rows = rows.filter(move |(hash, held)| **hash >= from && held.counts(self.since));
         rows.map(|(hash, held)| (*hash, &*held.row))
@@ -453,7 +456,7 @@ mod tests {
     use super::super::{place_of, suite};
     use super::*;
 
-    fn row(key: &str, seq: u64) -> (Place, Arc<Row>) {
+    fn row(key: &str, seq: u64) -> (RowAddress, Arc<Row>) {
         let row = suite::row(key, seq, "v");
         (place_of(&row), row.into())
     }

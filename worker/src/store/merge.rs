@@ -4,7 +4,7 @@ use tercet_common::sync::DigestEntry;
 use tercet_common::{Ballot, KeyHash, PartitionId, Row};
 
 use super::memtable::View;
-use super::{Filling, Listed, Lister, Page, Place, RowId, ScanOptions, Stretch, digest_entry, place_of};
+use super::{Filling, Listed, Lister, Page, RowAddress, RowId, ScanOptions, Stretch, digest_entry, place_of};
 
 /// Merges memtable rows into a page that starts at `from`. The page may then end earlier.
 pub(super) fn page(
@@ -16,7 +16,7 @@ pub(super) fn page(
 ) -> Page {
     let Page { rows, next, damaged } = table;
     let newer =
-        |place: &Place, row: &Row| memtable.newest(place).is_some_and(|held| held.ballot >= row.ballot);
+        |place: &RowAddress, row: &Row| memtable.newest(place).is_some_and(|held| held.ballot >= row.ballot);
     let rows = rows.into_iter().map(|row| (place_of(&row), row));
     let mut rows = rows.filter(|(place, row)| !newer(place, row)).peekable();
     let mut page = Filling::new(options);
@@ -31,7 +31,7 @@ pub(super) fn page(
         if !is_held && rows.peek().is_none_or(|(place, _)| place.0 != partition) {
             continue;
         }
-        let mut merged: Vec<(Place, usize, Row)> = Vec::new();
+        let mut merged: Vec<(RowAddress, usize, Row)> = Vec::new();
         if is_held {
             let low = if partition == from.partition { from.hash } else { KeyHash([0; 16]) };
             for (hash, row) in memtable.newest_from((partition, low)) {
@@ -67,7 +67,7 @@ pub(super) fn page(
 /// superseded nor flushed, and those in the memtable. Returns `false` if the listing is full.
 pub(super) fn listing(
     table: Vec<Listed>,
-    (from, next): (Place, Option<Place>),
+    (from, next): (RowAddress, Option<RowAddress>),
     memtable: View<'_>,
     flush: impl Fn(PartitionId) -> Ballot,
     lister: &mut Lister,
@@ -109,7 +109,7 @@ pub(super) fn listing(
 /// Merges memtable rows into a digest that starts at `from`. The digest may then end earlier.
 pub(super) fn stretch(
     table: Stretch,
-    (partition, from): Place,
+    (partition, from): RowAddress,
     limit: usize,
     memtable: View<'_>,
     flush: Ballot,

@@ -121,32 +121,32 @@ pub struct CommitBatch {
 }
 
 /// Where a row is kept: its key's partition and hash.
-pub type Place = (PartitionId, KeyHash);
+pub type RowAddress = (PartitionId, KeyHash);
 
 /// The address of one piece of a large value's body ([`tercet_common::body`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PieceOf {
     /// The place under which the body is stored: see [`body_place`].
-    pub place: Place,
+    pub place: RowAddress,
     pub body: Body,
     pub nth: u32,
 }
 
 /// Returns the place under which the bodies that a key's row names are stored.
-pub fn body_place(key: &Key) -> Place {
+pub fn body_place(key: &Key) -> RowAddress {
     let RowId { partition, hash } = body::owner_of(key);
     (partition, hash)
 }
 
 /// Returns the places of the rows that may name a body: that of its key, and that of its holder.
-pub fn places_naming(place: Place, body: BodyId) -> [Place; 2] {
+pub fn places_naming(place: RowAddress, body: BodyId) -> [RowAddress; 2] {
     [place, (place.0, Holder { owner: row_id(place), body }.key().hash())]
 }
 
 /// A file of pieces that the row of its key does not name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LooseBody {
-    pub place: Place,
+    pub place: RowAddress,
     /// The id of the first body in the file.
     pub root: BodyId,
     /// The number of its pieces that the search has passed, as a measure of the work of deleting it.
@@ -165,7 +165,7 @@ impl PieceOf {
 /// A row to write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
-    pub place: Place,
+    pub place: RowAddress,
     /// The row to store. It is shared with the row cache and the memtable.
     pub row: Arc<Row>,
     /// Whether the caller knows that the stored ballot is lower or absent, so that the store need not check. The
@@ -192,18 +192,18 @@ impl From<Row> for Write {
 }
 
 /// Returns the smallest place after this one, or `None` at the end of the last partition.
-fn behind((partition, hash): Place) -> Option<Place> {
+fn behind((partition, hash): RowAddress) -> Option<RowAddress> {
     match u128::from_be_bytes(hash.0).checked_add(1) {
         Some(next) => Some((partition, KeyHash(next.to_be_bytes()))),
         None => PartitionId::new(partition.get() + 1).map(|next| (next, KeyHash([0; 16]))),
     }
 }
 
-pub(crate) fn row_id((partition, hash): Place) -> RowId {
+pub(crate) fn row_id((partition, hash): RowAddress) -> RowId {
     RowId { partition, hash }
 }
 
-pub(crate) fn place_of(row: &Row) -> Place {
+pub(crate) fn place_of(row: &Row) -> RowAddress {
     (row.key.partition(), row.key.hash())
 }
 
@@ -352,7 +352,7 @@ impl Filling {
     }
 
     /// Adds a row. Returns `false` if the page is full; the next page then starts with this row.
-    fn push(&mut self, place: Place, weight: usize, row: Row) -> bool {
+    fn push(&mut self, place: RowAddress, weight: usize, row: Row) -> bool {
         self.bytes += weight;
         let rows = &mut self.page.rows;
         if rows.len() >= self.options.limit.max(1) || self.bytes > self.options.bytes_max && !rows.is_empty()
@@ -379,7 +379,7 @@ pub struct ListOptions {
 
 impl ListOptions {
     /// The entry for an unflushed row, or `None` if it is not to be listed.
-    fn listed(&self, place: Place, row: &Row) -> Option<Listed> {
+    fn listed(&self, place: RowAddress, row: &Row) -> Option<Listed> {
         let key = ListedKey::of(row, place).filter(|key| self.lists(key))?;
         Some(Listed { key, ballot: row.ballot })
     }
@@ -410,7 +410,7 @@ pub struct Listing {
     /// Rows that may belong to the listing, and are damaged.
     pub damaged: Vec<DamagedRow>,
     /// Where the listing goes on; `None` at its end.
-    pub next: Option<Place>,
+    pub next: Option<RowAddress>,
 }
 
 /// Builds a listing from keys in order, until it is full.
@@ -547,7 +547,7 @@ pub struct DamagedRow {
 }
 
 impl DamagedRow {
-    fn new(place: Place, damage: Damage, key: Option<Key>) -> Self {
+    fn new(place: RowAddress, damage: Damage, key: Option<Key>) -> Self {
         Self { id: row_id(place), damage, key: key.filter(|key| RowId::of(key) == row_id(place)) }
     }
 }
@@ -694,7 +694,7 @@ pub trait Store: Send + Sync + 'static {
     fn check_files(&self, share: Share) -> BoxFuture<'_, Result<(), StoreError>>;
     /// Looks for a file of the key at `place` that holds the whole of `body`. Returns the body as stored in that
     /// file, which a row may then name, or `None` if there is none.
-    fn find_body(&self, place: Place, body: Body) -> BoxFuture<'_, Result<Option<Body>, StoreError>>;
+    fn find_body(&self, place: RowAddress, body: Body) -> BoxFuture<'_, Result<Option<Body>, StoreError>>;
     /// Lists the body files that their keys' rows do not refer to, in the order of their places.
     /// It may wait for steps of the store's [scheduler](Store::scheduler). Cancel-safe.
     fn loose_bodies(&self) -> BoxFuture<'_, Result<Vec<LooseBody>, StoreError>>;

@@ -1,5 +1,5 @@
 use tercet_common::PartitionId;
-use tercet_common::message::Held;
+use tercet_common::message::ReplicaVersion;
 use tokio::sync::oneshot;
 use tonic::Code;
 
@@ -21,7 +21,7 @@ async fn puts_gets_and_prepares_travel_over_one_stream() {
 
     assert_eq!(stream.ask(put("a", 1)).await, ReplicaReply::Stored);
     let held = row("a", promise(1).ballot(1));
-    let version = ReplicaReply::Version(Box::new(Held {
+    let version = ReplicaReply::Version(Box::new(ReplicaVersion {
         ballot: held.ballot,
         row: Some(held),
         gc_threshold: Ballot::ZERO,

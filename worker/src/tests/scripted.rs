@@ -15,7 +15,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::store::{
     CommitBatch, CommitOutcome, Conflict, Count, Counts, Identity, ListOptions, Listed, Listing, Loaded,
-    LooseBody, Page, PartitionChange, PartitionRecord, PieceOf, Place, RingRegister, RowId, RowOutcome,
+    LooseBody, Page, PartitionChange, PartitionRecord, PieceOf, RingRegister, RowAddress, RowId, RowOutcome,
     ScanOptions, Share, Store, StoreError, Stretch, Usage, Write,
 };
 
@@ -261,7 +261,7 @@ impl Store for ScriptedStore {
         async { Err(unscripted()) }.boxed()
     }
 
-    fn find_body(&self, _: Place, _: Body) -> BoxFuture<'_, Result<Option<Body>, StoreError>> {
+    fn find_body(&self, _: RowAddress, _: Body) -> BoxFuture<'_, Result<Option<Body>, StoreError>> {
         async { Err(unscripted()) }.boxed()
     }
 

@@ -15,7 +15,7 @@ use crate::pages::{Builder, Item, intact};
 
 /// The place of a JSON value in the stored document: the element that holds it, and its range in that element's
 /// data.
-struct Place {
+struct ValueSpan {
     element: Item,
     /// The offset in the element's data at which the element's own value begins, after the member's name if it has
     /// one.
@@ -24,7 +24,7 @@ struct Place {
     range: Range<usize>,
 }
 
-impl Place {
+impl ValueSpan {
     fn node(&self) -> Node {
         Node::decode(self.element.share(&self.element.data()[self.range.clone()]))
     }
@@ -93,10 +93,10 @@ impl Json {
         self.replace_at(place, text);
     }
 
-    fn replace_at(&mut self, place: Place, text: &Text) {
+    fn replace_at(&mut self, place: ValueSpan, text: &Text) {
         let mut counters = self.counters();
         counters.text_len = counters.text_len.saturating_sub(self.discard(place.node())) + text.0.len();
-        let (Place { start, range, .. }, data) = (&place, place.element.data());
+        let (ValueSpan { start, range, .. }, data) = (&place, place.element.data());
         let around = [&data[*start..range.start], &text.0, &data[range.end..]].concat();
         let value = self.store(Text(around.into()), &mut counters);
         self.write(place.element.key(), &[&data[..*start], &value].concat());
@@ -136,17 +136,17 @@ impl Json {
 
     /// Adds an unchanged element to the edits, to show that something below its reference changes. The root element is
     /// skipped, since every change lies below it.
-    fn record_reference(&mut self, Place { element, .. }: &Place) {
+    fn record_reference(&mut self, ValueSpan { element, .. }: &ValueSpan) {
         if *element.key() != *TOP.key(0) {
             self.edits.put(element.key(), element.data());
         }
     }
 
     /// Finds a value that is about to change, and records the references on the way.
-    fn place(&mut self, location: &[u32]) -> Place {
+    fn place(&mut self, location: &[u32]) -> ValueSpan {
         let whole = |split: Split, element: Item| {
             let start = split.value_start(element.data());
-            Place { start, range: start..element.data().len(), element }
+            ValueSpan { start, range: start..element.data().len(), element }
         };
         location.iter().fold(whole(TOP, self.root_element()), |place, index| {
             let index = *index as usize;
@@ -157,7 +157,7 @@ impl Json {
                 }
                 Node::Text(text) => Spans::of(text).nth(index).map(|span| {
                     let offset = place.range.start;
-                    Place { range: offset + span.value.start..offset + span.value.end, ..place }
+                    ValueSpan { range: offset + span.value.start..offset + span.value.end, ..place }
                 }),
             };
             intact(child.ok_or(Damaged))

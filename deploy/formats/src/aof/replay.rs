@@ -23,10 +23,10 @@ use crate::{Entry, Record};
 const FROZEN: UnixMillis = UnixMillis(0);
 
 /// The replay's state of one key: its value and expiry, or the reason why the key is skipped.
-type Held = Result<commands::Entry, String>;
+type ReplayedKey = Result<commands::Entry, String>;
 
 pub(crate) struct Replay {
-    databases: BTreeMap<u64, HashMap<Bytes, Held>>,
+    databases: BTreeMap<u64, HashMap<Bytes, ReplayedKey>>,
     /// The source text of each function library, by the library's name.
     libraries: BTreeMap<Vec<u8>, Bytes>,
     selected: u64,
@@ -156,15 +156,15 @@ impl Replay {
         Ok(())
     }
 
-    fn keys(&mut self, database: u64) -> &mut HashMap<Bytes, Held> {
+    fn keys(&mut self, database: u64) -> &mut HashMap<Bytes, ReplayedKey> {
         self.databases.entry(database).or_default()
     }
 
-    fn get(&self, key: &Key) -> Option<&Held> {
+    fn get(&self, key: &Key) -> Option<&ReplayedKey> {
         self.databases.get(&key.database().get().into())?.get(key.as_bytes())
     }
 
-    fn put(&mut self, key: &Key, held: Held) {
+    fn put(&mut self, key: &Key, held: ReplayedKey) {
         self.keys(key.database().get().into()).insert(key.bytes(), held);
     }
 

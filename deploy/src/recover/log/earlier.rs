@@ -15,7 +15,7 @@ use super::{Amendment, KEYS_AT_ONCE, Log, Steps, add_step};
 use crate::recover::doubtful::Dropped;
 use crate::recover::metadata::Metadata;
 use crate::recover::report::Doubt;
-use crate::recover::versions::{Copies, Held};
+use crate::recover::versions::{Copies, DiskCopy};
 
 /// The latest steps of each key in the earlier logs, with the index of the log that has the first of them.
 type Latest = BTreeMap<Key, (usize, Vec<(Position, Redo)>)>;
@@ -162,7 +162,7 @@ impl Log<'_> {
             }
         }
         // A single disk may have been catching up, with an old log beside new keys.
-        let ballot = |index: &usize| Held::ballot(&copies.held[*index]);
+        let ballot = |index: &usize| DiskCopy::ballot(&copies.held[*index]);
         let is_unchanged = disks.len() >= survivors.quorum(self.names.partition())
             && disks.iter().all(|index| ballot(index) == stored.as_ref().map(|row| row.ballot))
             && !is_overtaken

@@ -17,13 +17,13 @@ const IMMEDIATE_SHUTDOWN: Duration = Duration::from_secs(5);
 
 /// A server's data directory and socket.
 #[derive(Clone, Debug)]
-pub(in crate::up) struct Place {
+pub(in crate::up) struct ServerPaths {
     pub(in crate::up) data: PathBuf,
     /// The path of the server's Unix socket. The socket's lock file has the same path plus `.lock`.
     pub(in crate::up) socket: PathBuf,
 }
 
-impl Place {
+impl ServerPaths {
     /// The lock files. The first line of each is the holder's pid.
     fn locks(&self) -> [PathBuf; 2] {
         [self.data.join("postmaster.pid"), self.socket.with_added_extension("lock")]
@@ -55,7 +55,7 @@ pub(in crate::up) fn is_ready(database: &Path, pid: u32) -> bool {
 /// Prepares for a start: stops a server that outlived its supervisor, and removes stale lock files
 /// that PostgreSQL would still respect. Returns what it did. Fails if there is no database, or
 /// another server is using it.
-pub(in crate::up) async fn make_way(place: &Place) -> anyhow::Result<Option<String>> {
+pub(in crate::up) async fn make_way(place: &ServerPaths) -> anyhow::Result<Option<String>> {
     let database = place.data.as_path();
     // An empty directory is what is left where a disk was not mounted.
     ensure!(database.join("PG_VERSION").exists(), "there is no database in {}", database.display());
@@ -221,7 +221,7 @@ mod tests {
             [(own.as_str(), "something else"), ("", "no process"), ("\0\0\0", "no process"), ("-7", "no")]
         {
             let dir = database(text);
-            let place = Place { data: dir.path().to_owned(), socket: dir.path().join(".s.PGSQL.5432") };
+            let place = ServerPaths { data: dir.path().to_owned(), socket: dir.path().join(".s.PGSQL.5432") };
             assert!(make_way(&place).await.is_err(), "no data");
             std::fs::write(dir.path().join("PG_VERSION"), "15\n").unwrap();
             std::fs::write(&place.locks()[1], text).unwrap();
@@ -240,7 +240,7 @@ mod tests {
     async fn lock_files_stay_while_a_server_answers() {
         let dir = database(&format!("{}\n", std::process::id()));
         std::fs::write(dir.path().join("PG_VERSION"), "15\n").unwrap();
-        let place = Place { data: dir.path().to_owned(), socket: dir.path().join(".s.PGSQL.5432") };
+        let place = ServerPaths { data: dir.path().to_owned(), socket: dir.path().join(".s.PGSQL.5432") };
         let _server = std::os::unix::net::UnixListener::bind(&place.socket).unwrap();
         let why = make_way(&place).await.unwrap_err().to_string();
         assert!(why.contains("answers on") && place.locks()[0].exists(), "{why}");

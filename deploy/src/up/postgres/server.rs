@@ -18,7 +18,7 @@ use tokio::process::Command;
 
 use super::create::scrub;
 use super::find::Installation;
-use super::postmaster::Place;
+use super::postmaster::ServerPaths;
 use crate::postgres_settings::PostgresSettings;
 use crate::up::account::Account;
 use crate::up::{death, welcome};
@@ -54,8 +54,8 @@ impl Server {
         }
     }
 
-    pub(in crate::up) fn place(&self) -> Place {
-        Place { data: self.data.clone(), socket: Self::socket_in(&self.socket_dir) }
+    pub(in crate::up) fn place(&self) -> ServerPaths {
+        ServerPaths { data: self.data.clone(), socket: Self::socket_in(&self.socket_dir) }
     }
 
     fn socket_in(socket_dir: &Path) -> PathBuf {

@@ -12,7 +12,7 @@ use tercet_machine::postgres::SUPERUSER;
 
 use super::create::{self, major_of, program, run};
 use super::find::{self, Installation};
-use super::postmaster::{Place, make_way};
+use super::postmaster::{ServerPaths, make_way};
 use crate::progress::Progress;
 use crate::up::account::Account;
 use crate::up::args::UpArgs;
@@ -95,7 +95,7 @@ async fn settle(dir: &DataDir, manifest: &Manifest, progress: &Progress) -> anyh
 /// Stops any PostgreSQL that is still running on the directory `data`. The servers that `pg_upgrade` starts outlive it
 /// if it is killed.
 async fn stop_server(data: &Path) -> anyhow::Result<()> {
-    make_way(&Place { data: data.to_owned(), socket: data.join("no-socket") }).await.map(drop)
+    make_way(&ServerPaths { data: data.to_owned(), socket: data.join("no-socket") }).await.map(drop)
 }
 
 struct Upgrade<'a> {

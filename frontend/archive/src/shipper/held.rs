@@ -26,7 +26,7 @@ const EARLY_UPLOAD_BYTES: usize = 4 * 1024 * 1024;
 
 /// The held frames, and what the transaction log waits for.
 #[derive(Default)]
-pub(super) struct Held {
+pub(super) struct HeldFrames {
     /// The frames by their numbers, each with the first batch of the log that its thin form needs. The stored index
     /// names all of them. Frames come and go only under the lock on that index.
     frames: BTreeMap<u64, (Frame, Position)>,
@@ -38,7 +38,7 @@ pub(super) struct Held {
     bytes_since_early_upload: usize,
 }
 
-impl Held {
+impl HeldFrames {
     pub(super) fn frame(&self, number: u64) -> Option<Frame> {
         self.frames.get(&number).map(|(frame, _)| frame.clone())
     }
@@ -127,7 +127,7 @@ impl Shipper {
     }
 
     /// Applies `change`, and lets the log be trimmed as far as the held frames then allow.
-    fn release_after(&self, change: impl FnOnce(&mut Held)) {
+    fn release_after(&self, change: impl FnOnce(&mut HeldFrames)) {
         // The transactions call `hurry` under their mutex, so they must not be called under this one.
         let upto = {
             let mut held = self.held.lock();

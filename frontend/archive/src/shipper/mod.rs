@@ -42,7 +42,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::gauges::Gauges;
 pub use self::gauges::export_metrics;
-use self::held::Held;
+use self::held::HeldFrames;
 use self::readers::Readers;
 pub use self::readers::{Cursor, Fingerprint, Mark, ReaderStatus};
 pub use self::reading::{Change, SpoolReader, Unreadable};
@@ -183,7 +183,7 @@ pub struct Shipper {
     /// The second sites that read the spool, loaded at their first use. Only the holder of the lock on
     /// `index` may store them.
     readers: OnceCell<parking_lot::Mutex<Readers>>,
-    held: parking_lot::Mutex<Held>,
+    held: parking_lot::Mutex<HeldFrames>,
     /// Counts the calls of [`Self::refresh`].
     refreshes: AtomicU64,
     /// The result of the spool loop's last round: the number of calls of [`Self::refresh`] that preceded the

@@ -144,7 +144,7 @@ fn search(mut args: Args, command: &'static str, form: Form) -> Result<Call, Com
         if !is_stored {
             return Ok(Reply::array(found.iter().map(|place| show(place, &query))));
         }
-        let score = |place: &Place| {
+        let score = |place: &NearbyMember| {
             let distance = Score::new(query.unit.of_meters(place.distance)).unwrap_or_default();
             if query.store_distance { distance } else { place.score }
         };
@@ -155,7 +155,7 @@ fn search(mut args: Args, command: &'static str, form: Form) -> Result<Call, Com
 }
 
 /// A member of the sorted set that lies within the search area.
-struct Place {
+struct NearbyMember {
     name: Bytes,
     score: Score,
     point: Point,
@@ -163,7 +163,7 @@ struct Place {
     distance: f64,
 }
 
-fn find(set: &SortedSet, area: &Area, query: &Query) -> Vec<Place> {
+fn find(set: &SortedSet, area: &Area, query: &Query) -> Vec<NearbyMember> {
     let candidates = area.cells().into_iter().flat_map(|cell| {
         let bound = |score: u64| Score::new(score as f64).unwrap_or_default();
         let scores = cell.scores();
@@ -173,7 +173,7 @@ fn find(set: &SortedSet, area: &Area, query: &Query) -> Vec<Place> {
     });
     let places = candidates.filter_map(|(name, score)| {
         let point = Point::of_score(score);
-        Some(Place { name: name.clone(), score, point, distance: area.distance(point)? })
+        Some(NearbyMember { name: name.clone(), score, point, distance: area.distance(point)? })
     });
     let enough = query.count.unwrap_or(usize::MAX);
     let mut places: Vec<_> = places.take(if query.any { enough } else { usize::MAX }).collect();
@@ -188,7 +188,7 @@ fn find(set: &SortedSet, area: &Area, query: &Query) -> Vec<Place> {
     places
 }
 
-fn show(place: &Place, query: &Query) -> Reply {
+fn show(place: &NearbyMember, query: &Query) -> Reply {
     let name = Reply::Bulk(place.name.clone());
     let more = [
         query.with_distance.then(|| read::distance(query.unit, place.distance)),

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::CHECK_INTERVAL;
 use super::division::Part;
 use crate::Coordinator;
-use crate::shards::Place;
+use crate::shards::ShardOwner;
 use crate::shards::overview::{Answer, ask};
 
 /// How often the other frontends are asked for their sizes. While the size changes near the limit,
@@ -80,16 +80,19 @@ impl<'a> RemoteSizes<'a> {
         let (settings, mut others, mut estimate) = (self.settings, Others::default(), 0);
         let Some(shards) = self.coordinator.shards() else { return others };
         let (mut sizes, map) = (self.sizes.lock().await, shards.map());
-        let mut rest: Vec<_> =
-            map.places.iter().filter(|(_, at)| matches!(at, Place::There(_) | Place::Moving)).collect();
+        let mut rest: Vec<_> = map
+            .places
+            .iter()
+            .filter(|(_, at)| matches!(at, ShardOwner::There(_) | ShardOwner::Moving))
+            .collect();
         // Writers wait for the answers, so a silent standby must not be asked.
         let mut owners = map.neighbours.clone();
-        owners.retain(|other| rest.iter().any(|(_, at)| *at == Place::There(other.clone())));
+        owners.retain(|other| rest.iter().any(|(_, at)| *at == ShardOwner::There(other.clone())));
         let answers = join_all(owners.iter().map(|neighbour| ask(neighbour))).await;
         for (neighbour, answer) in owners.iter().zip(answers) {
             let Some(Answer { status, holding }) = answer else { continue };
             sizes.extend(status.loads.iter().map(|load| (load.first_slot, load.bytes)));
-            let there = Place::There(neighbour.clone());
+            let there = ShardOwner::There(neighbour.clone());
             let ranges = || map.places.iter().filter(|(_, at)| *at == there).map(|(range, _)| *range);
             if let Some(holding) = holding
                 && (holding.bytes_max, holding.policy) == (settings.bytes_max, settings.policy.to_string())

@@ -30,7 +30,7 @@ impl Drop for KeyLock {
     }
 }
 
-struct Held {
+struct MemoryLocks {
     engine: Arc<MemoryEngine>,
     locks: Vec<KeyLock>,
     /// The engine's number of flushes when the keys were read. The commit is refused if there has been a
@@ -38,7 +38,7 @@ struct Held {
     flushes: u64,
 }
 
-impl Locks for Held {
+impl Locks for MemoryLocks {
     fn extend(&mut self, keys: Vec<Key>) -> BoxFuture<'static, Result<Versions, CommitError>> {
         let (now, mut state) = (self.engine.now(), self.engine.state.lock());
         if keys.iter().any(|key| state.locked.contains_key(key)) {
@@ -97,7 +97,7 @@ impl MemoryEngine {
         drop(state);
         Ok(Locked {
             versions: Versions { now, rows },
-            locks: Box::new(Held { engine: self, locks, flushes }),
+            locks: Box::new(MemoryLocks { engine: self, locks, flushes }),
         })
     }
 

@@ -81,7 +81,7 @@ pub struct Neighbour {
 }
 
 #[derive(Clone)]
-pub enum Place {
+pub enum ShardOwner {
     Here(Arc<OwnShard>),
     /// Another frontend serves the shard. It has said so itself, so it sends no client back.
     There(Arc<Neighbour>),
@@ -91,7 +91,7 @@ pub enum Place {
     Moving,
 }
 
-impl PartialEq for Place {
+impl PartialEq for ShardOwner {
     fn eq(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Here(one), Self::Here(other)) => Arc::ptr_eq(one, other),
@@ -113,7 +113,7 @@ pub enum Destination {
 pub struct ShardMap {
     /// Each shard's partitions and where it is served, sorted and covering all partitions. Empty once the
     /// cluster has one shard again.
-    pub places: Vec<(Partitions, Place)>,
+    pub places: Vec<(Partitions, ShardOwner)>,
     /// The epoch of the ring configuration that this map shows.
     pub ring_epoch: u64,
     /// The epoch of the last configuration that has assigned a shard to a frontend.
@@ -137,26 +137,26 @@ impl ShardMap {
     /// no frontend serves its shard.
     pub fn find(&self, id: PartitionId) -> Option<Destination> {
         match &self.places.get(self.places.partition_point(|(range, _)| range.last < id))?.1 {
-            Place::Here(shard) => shard.enter().map(Destination::Here),
-            Place::There(neighbour) => Some(Destination::There(neighbour.clone())),
-            Place::Pending | Place::Moving => None,
+            ShardOwner::Here(shard) => shard.enter().map(Destination::Here),
+            ShardOwner::There(neighbour) => Some(Destination::There(neighbour.clone())),
+            ShardOwner::Pending | ShardOwner::Moving => None,
         }
     }
 
     /// Whether another frontend serves a shard.
     pub fn leads_elsewhere(&self) -> bool {
-        self.places.iter().any(|(_, place)| matches!(place, Place::There(_)))
+        self.places.iter().any(|(_, place)| matches!(place, ShardOwner::There(_)))
     }
 
     /// Whether every shard is being served, by this frontend or another one.
     pub fn is_served(&self) -> bool {
-        self.places.iter().all(|(_, place)| matches!(place, Place::Here(_) | Place::There(_)))
+        self.places.iter().all(|(_, place)| matches!(place, ShardOwner::Here(_) | ShardOwner::There(_)))
     }
 
     /// The shards that this frontend serves, in order.
     pub fn own(&self) -> impl Iterator<Item = (Partitions, &Arc<OwnShard>)> {
         self.places.iter().filter_map(|(range, place)| match place {
-            Place::Here(shard) => Some((*range, shard)),
+            ShardOwner::Here(shard) => Some((*range, shard)),
             _ => None,
         })
     }
@@ -166,7 +166,7 @@ impl ShardMap {
         let is_own = |map: &Self, id| {
             map.places
                 .iter()
-                .any(|(range, at)| range.has(id) && matches!(at, Place::Here(_) | Place::Pending))
+                .any(|(range, at)| range.has(id) && matches!(at, ShardOwner::Here(_) | ShardOwner::Pending))
         };
         let mut starts = self.places.iter().chain(&earlier.places).map(|(range, _)| range.first);
         starts.any(|id| is_own(earlier, id) && !is_own(self, id))
@@ -180,7 +180,8 @@ impl ShardMap {
 
     /// Enters all shards of this frontend. `None` while one is arriving or leaving.
     pub fn enter_own(&self) -> Option<Vec<ShardGuard>> {
-        let is_settled = !self.places.is_empty() && self.places.iter().all(|(_, at)| *at != Place::Pending);
+        let is_settled =
+            !self.places.is_empty() && self.places.iter().all(|(_, at)| *at != ShardOwner::Pending);
         is_settled.then(|| self.own().map(|(_, shard)| shard.enter()).collect())?
     }
 }
@@ -194,7 +195,7 @@ pub struct Shards {
 
 impl Shards {
     pub fn new(patience: Duration) -> Arc<Self> {
-        let map = ShardMap { places: vec![(Partitions::ALL, Place::Pending)], ..ShardMap::default() };
+        let map = ShardMap { places: vec![(Partitions::ALL, ShardOwner::Pending)], ..ShardMap::default() };
         Arc::new(Self { map: watch::Sender::new(Arc::new(map)), patience })
     }
 

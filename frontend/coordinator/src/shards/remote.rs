@@ -11,7 +11,7 @@ use tercet_proto::convert::database_from_wire;
 use tercet_proto::frontends::{ReadReply, ReadRequest, ReplaceReply, ReplaceRequest};
 use tonic::{Code, Status};
 
-use super::{Destination, Neighbour, Place, ShardGuard, ShardMap, Shards};
+use super::{Destination, Neighbour, ShardGuard, ShardMap, ShardOwner, Shards};
 use crate::api::loaded_if_intact;
 use crate::{Change, Found, Op, OpError, WriteOp, Written, loaded};
 
@@ -30,10 +30,10 @@ impl Shards {
         neighbour: &Arc<Neighbour>,
         call: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
-        let is_elsewhere = |place: &Place| match place {
-            Place::Here(_) => true,
-            Place::There(other) => !Arc::ptr_eq(other, neighbour),
-            Place::Pending | Place::Moving => false,
+        let is_elsewhere = |place: &ShardOwner| match place {
+            ShardOwner::Here(_) => true,
+            ShardOwner::There(other) => !Arc::ptr_eq(other, neighbour),
+            ShardOwner::Pending | ShardOwner::Moving => false,
         };
         let has_moved =
             |map: &Arc<ShardMap>| map.places.iter().any(|(range, at)| range.has(id) && is_elsewhere(at));

@@ -18,17 +18,17 @@ use crate::databases::numbering::Numbering;
 /// The size in bytes of the parts in which a snapshot reads a larger value. A saved value that lies in pages
 /// therefore counts for no more memory than this.
 pub const PART_BYTES: usize = 4 * 1024 * 1024;
-/// The approximate memory, in bytes, for one overwritten key's [`Place`] in a half-full B-tree.
-const PLACE_BYTES: usize = 2 * size_of::<Place>();
+/// The approximate memory, in bytes, for one overwritten key's [`KeyPosition`] in a half-full B-tree.
+const PLACE_BYTES: usize = 2 * size_of::<KeyPosition>();
 
 /// A position in the order in which a snapshot reads keys: by database, and then by row id.
-pub(super) type Place = (Database, RowId);
+pub(super) type KeyPosition = (Database, RowId);
 
-pub(super) fn place_of(numbering: &Numbering, key: &Key) -> Place {
+pub(super) fn place_of(numbering: &Numbering, key: &Key) -> KeyPosition {
     (key.database(), RowId { partition: key.partition(), hash: numbering.stored_key(key.clone()).hash() })
 }
 
-pub(super) fn start_of(database: Database) -> Place {
+pub(super) fn start_of(database: Database) -> KeyPosition {
     (database, RowId::start_of(PartitionId::MIN))
 }
 
@@ -58,9 +58,9 @@ pub(super) struct Ledger {
     is_cut: bool,
     /// The position of the first key that the snapshot has not read, or `None` once all are read. An error
     /// says why the snapshot was aborted.
-    unread: Result<Option<Place>, SnapshotError>,
+    unread: Result<Option<KeyPosition>, SnapshotError>,
     /// The positions of the unread keys that were written after the snapshot's moment.
-    overwritten: BTreeSet<Place>,
+    overwritten: BTreeSet<KeyPosition>,
     /// The versions that overwritten keys had at the snapshot's moment, until the next page takes them.
     saved: Vec<Arc<Row>>,
     saved_bytes: usize,
@@ -92,7 +92,7 @@ impl Ledger {
         self.is_cut
     }
 
-    pub(super) fn unread(&self) -> Result<Option<Place>, SnapshotError> {
+    pub(super) fn unread(&self) -> Result<Option<KeyPosition>, SnapshotError> {
         self.unread.clone()
     }
 
@@ -150,7 +150,7 @@ impl Ledger {
     pub(super) fn page(
         &mut self,
         mut rows: Vec<Arc<Row>>,
-        next: Option<Place>,
+        next: Option<KeyPosition>,
     ) -> Result<Page, SnapshotError> {
         self.unread()?;
         rows.retain(|row| !self.is_overwritten(&row.key));

@@ -11,7 +11,7 @@ use tercet_common::{Database, Key, KeyFilter, ListedKey, Partitions, Row, RowId,
 use tercet_core::transactions::names::Names;
 use tercet_scheduler::{Backlog, Job};
 
-use super::ledger::{Place, place_of, start_of};
+use super::ledger::{KeyPosition, place_of, start_of};
 use super::{Page, Scope, Snapshot, SnapshotError};
 use crate::databases::numbering::Numbering;
 use crate::{Coordinator, CurrentPage, OpError};
@@ -62,8 +62,8 @@ impl Coordinator {
     async fn fenced_rows(
         &self,
         snapshot: &Snapshot,
-        from: Place,
-    ) -> Result<(Vec<Arc<Row>>, Option<Place>), OpError> {
+        from: KeyPosition,
+    ) -> Result<(Vec<Arc<Row>>, Option<KeyPosition>), OpError> {
         loop {
             let read = live_rows(self, snapshot, from).await?;
             if snapshot.fence.lock().as_ref().is_none_or(|has_held| has_held()) {
@@ -143,8 +143,8 @@ impl Coordinator {
 async fn live_rows(
     coordinator: &Coordinator,
     snapshot: &Snapshot,
-    (database, from): Place,
-) -> Result<(Vec<Arc<Row>>, Option<Place>), OpError> {
+    (database, from): KeyPosition,
+) -> Result<(Vec<Arc<Row>>, Option<KeyPosition>), OpError> {
     let urgency = coordinator.snapshots().urgency();
     let backlog = Backlog { urgency, ..Backlog::of(Partitions::ALL.left_from(from.partition)) };
     let step = coordinator.hub().scheduler().next_step(Job::Backup, 0, || backlog).await;
@@ -212,7 +212,7 @@ fn pays(wanted: usize, keys: usize) -> bool {
 async fn list(
     coordinator: &Coordinator,
     snapshot: &Snapshot,
-    (database, from): Place,
+    (database, from): KeyPosition,
     limit: usize,
     bytes_max: usize,
 ) -> Result<CurrentPage, OpError> {

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
-use tercet_common::message::{Held, Promises};
+use tercet_common::message::{Promises, ReplicaVersion};
 use tercet_common::sync::{Digest, DigestEntry, PartitionState, SyncReply, SyncRequest};
 use tercet_common::{
     Ballot, Body, BodyId, Content, Epoch, Key, PartitionId, Promise, Refusal, ReplicaReply, ReplicaRequest,
@@ -159,7 +159,7 @@ impl Replica {
         let shows = |row: &Row| joining.is_none_or(|j| row.ballot.epoch >= j.epoch || j.keys.contains(key));
         let row = self.rows.get(key).filter(|row| row.ballot > flush && shows(row));
         let ballot = row.map_or(flush, |row| row.ballot);
-        ReplicaReply::Version(Box::new(Held {
+        ReplicaReply::Version(Box::new(ReplicaVersion {
             ballot,
             row: row.filter(|_| !digest).cloned(),
             gc_threshold: if row.is_none() { self.gc_threshold } else { Ballot::ZERO },

@@ -24,14 +24,14 @@ enum Obstacle {
     /// The frontend knows of a ring change before the workers do.
     LateWorkers,
     /// The partition's puts are held while a ring change is being decided.
-    Held,
+    ReplicaVersion,
     /// Two workers are out of reach.
     Away,
 }
 
-use Obstacle::{Away, Held, LateFrontend, LateWorkers, NoBody, Rival, Unavailable};
+use Obstacle::{Away, LateFrontend, LateWorkers, NoBody, ReplicaVersion, Rival, Unavailable};
 
-const ALL: [Obstacle; 7] = [Unavailable, NoBody, Rival, LateFrontend, LateWorkers, Held, Away];
+const ALL: [Obstacle; 7] = [Unavailable, NoBody, Rival, LateFrontend, LateWorkers, ReplicaVersion, Away];
 
 impl Obstacle {
     /// How long the obstacle lasts in a test. Two obstacles in a row still end before a write's deadline.
@@ -47,7 +47,7 @@ impl Obstacle {
             Rival => Refusal::Promise { promised: Promise { epoch: Epoch(epoch - 1), term: rival } },
             LateFrontend => return tell_workers(world, epoch),
             LateWorkers => return tell_frontend(world, epoch),
-            Held => return world.with(0, |core| core.hold(key(K).partition())),
+            ReplicaVersion => return world.with(0, |core| core.hold(key(K).partition())),
             Away => return world.with(0, |core| [1, 2].into_iter().for_each(|w| core.peer(w, false))),
         };
         world.replicas.iter_mut().for_each(|replica| replica.refusing = Some(refusal.clone()));
@@ -131,7 +131,7 @@ fn an_error_speaks_of_too_few_replicas_only_where_there_are_too_few() {
             }
             // A hold ends by itself.
             while world.now < TUNING.request_timeout * 2 && !incr.is_given() {
-                if obstacle == Held {
+                if obstacle == ReplicaVersion {
                     obstacle.begin(&mut world, 2);
                 }
                 world.pass(TUNING.replica_timeout, |_| false);
@@ -144,7 +144,7 @@ fn an_error_speaks_of_too_few_replicas_only_where_there_are_too_few() {
                 Some(Err(OpError::NotTaken)) => assert_ne!(obstacle, Away, "{case}"),
                 Some(Err(OpError::Uncertain)) => assert!(put_is_sent, "{case}"),
                 // The put had been sent already.
-                Some(Ok(_)) => assert!(put_is_sent && matches!(obstacle, Held | Away), "{case}"),
+                Some(Ok(_)) => assert!(put_is_sent && matches!(obstacle, ReplicaVersion | Away), "{case}"),
                 other => panic!("{case}: {other:?}"),
             }
         }

@@ -10,11 +10,11 @@ use super::working_set::EntryId;
 const HEAD_BYTES: usize = 16;
 
 /// The position of a key in the order of listings.
-pub(super) type Place = (Database, RowId);
+pub(super) type KeyPosition = (Database, RowId);
 
 /// The entries of the working set that the log has named since they were pinned.
 #[derive(Default)]
-pub(super) struct ScanOrder(BTreeMap<Place, Indexed>);
+pub(super) struct ScanOrder(BTreeMap<KeyPosition, Indexed>);
 
 /// One key of a [`ScanOrder`].
 pub(super) struct Indexed {
@@ -38,12 +38,12 @@ impl ScanOrder {
         self.0.insert((key.database(), id), Indexed { entry, head });
     }
 
-    pub(super) fn remove(&mut self, place: Place) {
+    pub(super) fn remove(&mut self, place: KeyPosition) {
         self.0.remove(&place);
     }
 
     /// The keys at or after `place`, in order.
-    pub(super) fn starting_at(&self, place: Place) -> impl Iterator<Item = (Place, &Indexed)> {
+    pub(super) fn starting_at(&self, place: KeyPosition) -> impl Iterator<Item = (KeyPosition, &Indexed)> {
         self.0.range(place..).map(|(place, indexed)| (*place, indexed))
     }
 }

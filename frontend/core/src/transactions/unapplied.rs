@@ -9,7 +9,7 @@ use super::answers::{Seen, Waiting};
 use super::exit::Marker;
 use super::log::BatchNumber;
 use super::record::Redo;
-use super::scan_order::Place;
+use super::scan_order::KeyPosition;
 use super::working_set::{Entry, Logged, LoggedStep};
 use super::{Caller, Cores, Transactions};
 use crate::FlushDone;
@@ -129,7 +129,7 @@ pub(super) struct Walk {
     /// The last batch that was durable when the walk was asked for.
     durable: BatchNumber,
     /// Where the walk goes on.
-    at: Place,
+    at: KeyPosition,
     found: Unapplied,
     seen: Seen,
     done: UnappliedDone,

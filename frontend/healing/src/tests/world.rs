@@ -56,7 +56,7 @@ pub(super) struct Worker {
     pub(super) down: bool,
     /// Whether the worker refuses the values that repairs bring, for lack of disk space.
     pub(super) is_full: bool,
-    pub(super) partitions: BTreeMap<PartitionId, Held>,
+    pub(super) partitions: BTreeMap<PartitionId, FakePartition>,
     pub(super) journal: Vec<(u64, PartitionId, Option<KeyHash>)>,
     pub(super) seq: u64,
     pub(super) pruned_to: u64,
@@ -65,7 +65,7 @@ pub(super) struct Worker {
 
 /// The rows and the state that a fake worker holds of one partition.
 #[derive(Default, Clone)]
-pub(super) struct Held {
+pub(super) struct FakePartition {
     pub(super) epoch: Epoch,
     pub(super) joining: bool,
     pub(super) copied_to: Option<KeyHash>,
@@ -75,7 +75,7 @@ pub(super) struct Held {
     pub(super) rows: BTreeMap<KeyHash, Row>,
 }
 
-impl Held {
+impl FakePartition {
     fn is_hidden(&self, row: &Row) -> bool {
         row.is_flushed_by(self.state.flush)
     }
@@ -122,7 +122,7 @@ impl Worker {
         self.journal.push((self.seq, partition, hash));
     }
 
-    pub(super) fn held(&mut self, partition: PartitionId) -> &mut Held {
+    pub(super) fn held(&mut self, partition: PartitionId) -> &mut FakePartition {
         self.partitions.entry(partition).or_default()
     }
 
@@ -380,7 +380,7 @@ impl State {
         group
     }
 
-    pub(super) fn held(&mut self, worker: WorkerIx) -> &mut Held {
+    pub(super) fn held(&mut self, worker: WorkerIx) -> &mut FakePartition {
         self.workers[usize::from(worker)].held(partition())
     }
 

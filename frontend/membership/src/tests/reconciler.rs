@@ -5,7 +5,7 @@ use tercet_common::shards::Tenure;
 use tercet_common::shards::plan::Stage;
 use tercet_common::{Database, Epoch, Incarnation, Member, RingConfig, WorkerId};
 
-use crate::reconciler::{Action, CLOSE_TIMEOUT, Ending, Held, Peer, Reconciler, Report, Situation};
+use crate::reconciler::{Action, CLOSE_TIMEOUT, Ending, OwnTenure, Peer, Reconciler, Report, Situation};
 
 const FAILED: Option<(&str, Duration)> = Some(("it is silent", Duration::ZERO));
 
@@ -38,7 +38,7 @@ fn seen_by(me: u64, ring: &RingConfig, stage: Stage) -> Situation<'_> {
         me: frontend(me),
         own: report(me),
         held: shards(me)
-            .map(|shard| Held { shard: shard.clone(), is_stuck: false, database: Database::ZERO })
+            .map(|shard| OwnTenure { shard: shard.clone(), is_stuck: false, database: Database::ZERO })
             .collect(),
         peers: others
             .clone()

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::poll;
 use tercet_common::{Database, Incarnation, Key, Partitions};
 use tercet_coordinator::gated::HANG;
-use tercet_coordinator::shards::{Neighbour, OwnShard, Place, Router, ShardMap, Shards};
+use tercet_coordinator::shards::{Neighbour, OwnShard, Router, ShardMap, ShardOwner, Shards};
 use tercet_coordinator::status::FrontendStatus;
 use tercet_coordinator::{Coordinator, OpError};
 use tercet_hub::Hub;
@@ -49,14 +49,14 @@ impl TestServer {
         }
     }
 
-    fn there(&self) -> Place {
-        Place::There(Arc::new(self.neighbour()))
+    fn there(&self) -> ShardOwner {
+        ShardOwner::There(Arc::new(self.neighbour()))
     }
 
     /// Puts the shard of the key `a` at `place`, and all others into `rest`.
-    fn place(&self, rest: &Arc<OwnShard>, place: Place) {
+    fn place(&self, rest: &Arc<OwnShard>, place: ShardOwner) {
         let at = |range: Partitions| {
-            if range.slots().contains(&15495) { place.clone() } else { Place::Here(rest.clone()) }
+            if range.slots().contains(&15495) { place.clone() } else { ShardOwner::Here(rest.clone()) }
         };
         let places = Partitions::split(64).map(|range| (range, at(range))).collect();
         self.gateway.coordinator.shards().unwrap().set(ShardMap { places, ..ShardMap::default() });
@@ -76,13 +76,13 @@ async fn a_transaction_is_redirected_unless_a_watched_key_has_moved() {
     }
     let lines = ["WATCH a => OK", "MULTI => OK", "SET a 1 => QUEUED", "EXEC => nil"];
     for (before, after) in (1..lines.len()).map(|at| lines.split_at(at)) {
-        server.place(&rest, Place::Here(server.new_shard()));
+        server.place(&rest, ShardOwner::Here(server.new_shard()));
         client.play(&before.join("\n")).await;
         server.place(&rest, server.there());
         client.play(&format!("{}\nWATCH a => {MOVED}", after.join("\n"))).await;
     }
     // A resharding has divided the two keys.
-    server.place(&rest, Place::Here(rest.clone()));
+    server.place(&rest, ShardOwner::Here(rest.clone()));
     client.ok("WATCH b").await;
     server.place(&server.new_shard(), server.there());
     client.play(&lines[1..].join("\n")).await;
@@ -93,14 +93,14 @@ async fn a_command_whose_shard_is_lost_does_not_wait_for_the_successor() {
     for has_successor in [false, true] {
         let server = TestServer::sharded();
         let (mut client, rest, lost) = (server.connect(), server.new_shard(), server.new_shard());
-        server.place(&rest, Place::Here(lost.clone()));
+        server.place(&rest, ShardOwner::Here(lost.clone()));
         client.play("GET a => nil").await;
         server.engine.hold();
         let submitted = server.engine.submitted();
         let (reply, ()) = tokio::join!(client.answer("GET a"), async {
             server.engine.until_submitted(submitted + 1).await;
             drop(lost.leave());
-            server.place(&rest, if has_successor { server.there() } else { Place::Moving });
+            server.place(&rest, if has_successor { server.there() } else { ShardOwner::Moving });
             server.engine.inner.fail_with(Some(OpError::MOVING));
             server.engine.release();
         });
@@ -119,9 +119,12 @@ async fn epochs_rise_with_the_slots_and_differ_between_masters() {
     server.gateway.failover.set_own_name("1".to_owned());
     server.gateway.failover.set_frontends([1, 2, 3].map(master).into());
     let mut last = 0;
-    for (placed_in, place) in
-        [(4, Place::Moving), (4, server.there()), (4, Place::Moving), (5, Place::Here(server.new_shard()))]
-    {
+    for (placed_in, place) in [
+        (4, ShardOwner::Moving),
+        (4, server.there()),
+        (4, ShardOwner::Moving),
+        (5, ShardOwner::Here(server.new_shard())),
+    ] {
         shards.set(ShardMap { places: vec![(Partitions::ALL, place)], placed_in, ..ShardMap::default() });
         let nodes = client.answer("CLUSTER NODES").await;
         let epochs: Vec<u64> =
@@ -132,7 +135,7 @@ async fn epochs_rise_with_the_slots_and_differ_between_masters() {
         assert!(client.answer("CLUSTER INFO").await.contains(&expected));
     }
     let rest = server.new_shard();
-    server.place(&rest, Place::Moving);
+    server.place(&rest, ShardOwner::Moving);
     client.play("SCAN 0 => -CLUSTERDOWN…").await;
 }
 
@@ -148,7 +151,7 @@ async fn frontends_with_one_address_neither_split_nor_redirect() {
     let server = TestServer::sharded();
     server.place(
         &server.new_shard(),
-        Place::There(Arc::new(Neighbour { shares_address: true, ..server.neighbour() })),
+        ShardOwner::There(Arc::new(Neighbour { shares_address: true, ..server.neighbour() })),
     );
     server.connect().play("GET a => -CLUSTERDOWN Hash slot not served: two frontends announce…").await;
 }
@@ -168,7 +171,7 @@ async fn a_move_does_not_wait_for_the_read_of_a_feed() {
 async fn a_shard_leaves_without_waiting_for_a_search_which_follows_it() {
     let server = TestServer::sharded();
     let (mut client, rest, own) = (server.connect(), server.new_shard(), server.new_shard());
-    server.place(&rest, Place::Here(own.clone()));
+    server.place(&rest, ShardOwner::Here(own.clone()));
     client.ok("FT.CREATE i PREFIX 1 {a} SCHEMA n NUMERIC").await;
     let _never = hold(&server, &mut client, "FT.SEARCH i *").await;
     assert!(poll!(pin!(own.leave())).is_ready());
@@ -181,12 +184,12 @@ async fn a_flush_needs_the_first_shard_only_if_there_is_an_index() {
     for has_index in [false, true] {
         let server = TestServer::with_patience(Duration::from_secs(5));
         let (mut client, own) = (server.connect(), server.new_shard());
-        server.place(&own, Place::Here(own.clone()));
+        server.place(&own, ShardOwner::Here(own.clone()));
         if has_index {
             client.ok("FT.CREATE i PREFIX 1 {a} SCHEMA n NUMERIC").await;
         }
         let go_on = hold(&server, &mut client, "FLUSHALL").await;
-        let places = Partitions::split(2).zip([Place::Moving, Place::Here(own)]).collect();
+        let places = Partitions::split(2).zip([ShardOwner::Moving, ShardOwner::Here(own)]).collect();
         server.gateway.coordinator.shards().unwrap().set(ShardMap { places, ..ShardMap::default() });
         go_on();
         let reply = client.next_answer().await;

@@ -3,7 +3,7 @@
 
 use http::Uri;
 use tercet_common::{Key, Row, UnixMillis};
-use tercet_coordinator::inspect::{Held, copies};
+use tercet_coordinator::inspect::{ReplicaCopy, copies};
 
 use super::{Escaped, Html, duration, grouped, html, paragraph, preview};
 use crate::caller::Caller;
@@ -43,7 +43,8 @@ async fn render_copies(out: &mut Html, caller: &Caller, wanted: &Result<Option<K
         html!(out, "<p>Keys cannot be looked up until the first shard is served again.</p>");
     } else if let (Some(key), Some(workers)) = (key, caller.coordinator().engine().inspect()) {
         let copies = copies(&*workers, &caller.coordinator().numbering().stored_key(key.clone())).await;
-        let ballot = |held: &Held| if let Held::Row(row) = held { Some(row.ballot) } else { None };
+        let ballot =
+            |held: &ReplicaCopy| if let ReplicaCopy::Row(row) = held { Some(row.ballot) } else { None };
         let newest = copies.iter().filter_map(|(_, held)| ballot(held)).max();
         let name = preview(key.as_bytes(), PREVIEW_BYTES);
         html!(
@@ -54,10 +55,10 @@ async fn render_copies(out: &mut Html, caller: &Caller, wanted: &Result<Option<K
         );
         for (worker, held) in &copies {
             let (tone, state) = match held {
-                Held::NoAnswer => ("bad", "no answer"),
+                ReplicaCopy::NoAnswer => ("bad", "no answer"),
                 _ if ballot(held) < newest => ("warn", "behind"),
-                Held::Nothing => ("", "no such key"),
-                Held::Row(_) => ("good", "newest"),
+                ReplicaCopy::Nothing => ("", "no such key"),
+                ReplicaCopy::Row(_) => ("good", "newest"),
             };
             html!(
                 out,
@@ -66,7 +67,7 @@ async fn render_copies(out: &mut Html, caller: &Caller, wanted: &Result<Option<K
                 tone,
                 state
             );
-            if let Held::Row(row) = held {
+            if let ReplicaCopy::Row(row) = held {
                 match caller.permit_value(key, row.content.data_type()) {
                     Ok(()) => version(out, row),
                     Err(problem) => paragraph(out, &problem.detail),

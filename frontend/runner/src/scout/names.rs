@@ -42,7 +42,7 @@ pub(crate) struct Names {
     lists: Vec<Vec<Bytes>>,
     /// The position of each element in the longest list that has it. The map covers only the first `indexed`
     /// lists, and is filled at a miss, so a script without misses does not pay for it.
-    places: HashMap<Bytes, Place>,
+    places: HashMap<Bytes, ListPosition>,
     indexed: usize,
     bytes: usize,
     /// The script's progress through a list for each pattern of names: a database, and the text before and
@@ -51,13 +51,13 @@ pub(crate) struct Names {
 }
 
 #[derive(Clone, Copy)]
-struct Place {
+struct ListPosition {
     list: usize,
     at: usize,
 }
 
 struct Walk {
-    missed: Place,
+    missed: ListPosition,
     /// The number of keys that were guessed at the walk's last miss.
     window: usize,
 }
@@ -112,9 +112,9 @@ impl Names {
     fn index(&mut self) {
         for (list, elements) in self.lists.iter().enumerate().skip(self.indexed) {
             for (at, element) in elements.iter().enumerate() {
-                let known = self.places.entry(element.clone()).or_insert(Place { list, at });
+                let known = self.places.entry(element.clone()).or_insert(ListPosition { list, at });
                 if self.lists[known.list].len() < elements.len() {
-                    *known = Place { list, at };
+                    *known = ListPosition { list, at };
                 }
             }
         }

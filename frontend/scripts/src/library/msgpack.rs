@@ -199,10 +199,10 @@ struct Open {
     table: Table,
     left: usize,
     /// The place of the collection's next value: the next index of an array, or the key in a map.
-    place: Place,
+    place: TableTarget,
 }
 
-enum Place {
+enum TableTarget {
     Index(i64),
     Key,
     Value(Value),
@@ -221,8 +221,8 @@ impl Reader<'_> {
                     Some(value) => return Ok(value),
                     None => continue,
                 },
-                Item::Array(len) => (self.lua.create_table()?, len, Place::Index(1)),
-                Item::Map(len) => (self.lua.create_table()?, len, Place::Key),
+                Item::Array(len) => (self.lua.create_table()?, len, TableTarget::Index(1)),
+                Item::Map(len) => (self.lua.create_table()?, len, TableTarget::Key),
             };
             if left > 0 {
                 if open.len() == DECODE_DEPTH_MAX {
@@ -240,16 +240,16 @@ impl Reader<'_> {
     fn settle(&self, open: &mut Vec<Open>, mut value: Value) -> Result<Option<Value>, Raise> {
         loop {
             let Some(last) = open.last_mut() else { return Ok(Some(value)) };
-            match std::mem::replace(&mut last.place, Place::Key) {
-                Place::Index(at) => {
+            match std::mem::replace(&mut last.place, TableTarget::Key) {
+                TableTarget::Index(at) => {
                     tables::insert(self.lua, &last.table, self.count, Value::Integer(at), value)?;
-                    last.place = Place::Index(at + 1);
+                    last.place = TableTarget::Index(at + 1);
                 }
-                Place::Key => {
-                    last.place = Place::Value(value);
+                TableTarget::Key => {
+                    last.place = TableTarget::Value(value);
                     return Ok(None);
                 }
-                Place::Value(key) => match key {
+                TableTarget::Value(key) => match key {
                     Value::Nil => return Err(Raise::text("table index is nil")),
                     Value::Number(n) if n.is_nan() => return Err(Raise::text("table index is NaN")),
                     key => tables::insert(self.lua, &last.table, self.count, key, value)?,

@@ -11,7 +11,7 @@ use futures_util::future::{join_all, try_join_all};
 use tercet_commands::CommandError;
 use tercet_common::{Database, Partitions};
 use tercet_coordinator::OpError;
-use tercet_coordinator::shards::{Neighbour, Place, ShardMap, Shards};
+use tercet_coordinator::shards::{Neighbour, ShardMap, ShardOwner, Shards};
 use tercet_core::transactions::names::Names;
 use tercet_proto::frontends::{self as wire, RefreshRequest, Stale};
 use tercet_proto::peer;
@@ -93,12 +93,12 @@ async fn serves_alone(gateway: &Gateway, shard: wire::Partitions) -> bool {
 
 /// Returns once every tenure has the stored change, or will read it before it serves.
 async fn reach_all_tenures(gateway: &Gateway, stale: Stale) {
-    let has_reached = async |shards: &Shards, (shard, place): &(Partitions, Place)| match place {
-        Place::Here(_) => serves_alone(gateway, to_wire(*shard)).await,
-        Place::There(other) => {
+    let has_reached = async |shards: &Shards, (shard, place): &(Partitions, ShardOwner)| match place {
+        ShardOwner::Here(_) => serves_alone(gateway, to_wire(*shard)).await,
+        ShardOwner::There(other) => {
             shards.unless_moved(shard.first, other, ask(other, stale, Some(*shard))).await.is_ok()
         }
-        Place::Pending | Place::Moving => false,
+        ShardOwner::Pending | ShardOwner::Moving => false,
     };
     loop {
         let is_done = match gateway.coordinator.shards() {
@@ -180,7 +180,7 @@ async fn delete_scripts(gateway: &Gateway, shards: &Shards) -> Result<bool, Fail
     let map = shards.wait_for(served).await?;
     gateway.scripting.scripts.flush().await?;
     let mut owners = map.neighbours.clone();
-    owners.retain(|other| map.places.iter().any(|(_, place)| *place == Place::There(other.clone())));
+    owners.retain(|other| map.places.iter().any(|(_, place)| *place == ShardOwner::There(other.clone())));
     let asked = try_join_all(owners.iter().map(|owner| ask(owner, Stale::StoredScripts, None))).await;
     Ok(asked.is_ok() && shards.map().places == map.places)
 }

@@ -26,19 +26,19 @@ use crate::lifecycle::{Route, Shared, routes};
 
 /// The location of the active frontend: the one that the clients are connected to (`Here`), or another (`There`).
 #[derive(Clone, Copy, Debug)]
-enum Place {
+enum Whereabouts {
     Here,
     There,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Change {
-    Planned(Place),
-    Crash(Place),
+    Planned(Whereabouts),
+    Crash(Whereabouts),
 }
 
 use Change::{Crash, Planned};
-use Place::{Here, There};
+use Whereabouts::{Here, There};
 
 /// Every kind of change of the active frontend, in an order that begins and ends with it `There`.
 const TOUR: [Change; 6] =
@@ -57,11 +57,11 @@ fn config() -> Config {
 }
 
 impl Rig {
-    async fn new(place: Place) -> Self {
+    async fn new(place: Whereabouts) -> Self {
         Self::with(config(), place).await
     }
 
-    async fn with(config: Config, place: Place) -> Self {
+    async fn with(config: Config, place: Whereabouts) -> Self {
         let front = Shared::new(Arc::new(config)).0;
         let mut rig =
             Self { engine: engine().0, front, active: None, address: String::new(), keeps_receipts: true };

@@ -27,7 +27,7 @@ use crate::figure::{Figure, Ratio, Target};
 use crate::load::work::Popularity::{Even, Zipfian};
 use crate::sample::{Sample, Span};
 use crate::systems::usage::Cpu;
-use crate::systems::{Kind, Place, System};
+use crate::systems::{Installation, Kind, System};
 
 /// One line of the table.
 #[derive(Debug)]
@@ -317,7 +317,7 @@ impl Report {
 /// Runs rows, and keeps what they share.
 pub(crate) struct Bench<'a> {
     pub(crate) args: &'a Args,
-    pub(crate) place: &'a Place,
+    pub(crate) place: &'a Installation,
     pub(crate) settings: Settings,
     pub(crate) progress: &'a Progress,
     pub(crate) running: BTreeMap<Kind, System>,

@@ -77,7 +77,7 @@ impl Kind {
 
 /// Where systems are started, and with which programs.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct Installation {
     /// The directory in which the systems under test get their own data directories.
     pub(crate) dir: PathBuf,
     pub(crate) tercet: Binary,
@@ -98,7 +98,7 @@ pub(crate) enum System {
 
 impl System {
     /// Starts a system of this kind. Returns `None` if it is not installed.
-    pub(crate) async fn start(kind: Kind, place: &Place) -> anyhow::Result<Option<Self>> {
+    pub(crate) async fn start(kind: Kind, place: &Installation) -> anyhow::Result<Option<Self>> {
         Ok(match kind {
             Kind::Tercet4 => Some(Self::Tercet(Tercet::start(place, 4).await?.delayed(place).await?)),
             Kind::Production => {

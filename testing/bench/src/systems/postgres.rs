@@ -18,7 +18,7 @@ use tokio_postgres::Client;
 
 use super::account::Account;
 use super::command::{command, end, finish};
-use super::{Place, durable, pgbench};
+use super::{Installation, durable, pgbench};
 use crate::load::work::{self, Work};
 use crate::sample::{Sample, Span};
 
@@ -42,7 +42,7 @@ pub(crate) struct Postgres {
 }
 
 impl Postgres {
-    pub(crate) async fn start(place: &Place) -> anyhow::Result<Self> {
+    pub(crate) async fn start(place: &Installation) -> anyhow::Result<Self> {
         let mut postgres = Self {
             programs: place.postgres.clone(),
             password: String::from_utf8(work::random_text(&mut rand::rng(), 24))?,

@@ -8,7 +8,7 @@ use tercet_harness::resp::Reply;
 use tercet_harness::tools::is_installed;
 
 use super::durable::refusal;
-use super::{Place, delay};
+use super::{Installation, delay};
 
 const DURABLE: [[&str; 2]; 3] =
     [["--appendonly", "yes"], ["--appendfsync", "always"], ["--no-appendfsync-on-rewrite", "no"]];
@@ -24,7 +24,7 @@ pub(crate) struct Redis {
 impl Redis {
     /// Starts a durable Redis with this many replicas. Returns `None` if Redis is not installed, or if replicas are
     /// wanted and it is too old for WAITAOF.
-    pub(crate) fn start(place: &Place, replicas: u8) -> anyhow::Result<Option<Self>> {
+    pub(crate) fn start(place: &Installation, replicas: u8) -> anyhow::Result<Option<Self>> {
         if !is_installed(PROGRAM) {
             return Ok(None);
         }

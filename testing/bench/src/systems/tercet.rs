@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::durable;
 use super::metrics::Metrics;
 use super::usage::Pids;
-use super::{Place, delay};
+use super::{Installation, delay};
 use crate::load;
 use crate::load::work::Work;
 use crate::sample::{Sample, Span};
@@ -57,13 +57,13 @@ pub(crate) struct Tercet {
 }
 
 impl Tercet {
-    pub(crate) async fn start(place: &Place, workers: u16) -> anyhow::Result<Self> {
+    pub(crate) async fn start(place: &Installation, workers: u16) -> anyhow::Result<Self> {
         Self::start_with(place, workers, &[], &[]).await
     }
 
     /// With a frontend for each shard. A part has the same threads whatever the cluster's size.
     /// Returns while the frontends are still checking the replicas.
-    pub(crate) async fn sharded(place: &Place, shards: u16, workers: u16) -> anyhow::Result<Self> {
+    pub(crate) async fn sharded(place: &Installation, shards: u16, workers: u16) -> anyhow::Result<Self> {
         let flags = [format!("--frontends={shards}"), format!("--shards={shards}")];
         let flags: &[&str] = if shards > 1 { &[&flags[0], &flags[1]] } else { &[] };
         let env = [("TERCET_THREADS", "1"), ("TERCET_WRITERS", "1")];
@@ -74,7 +74,11 @@ impl Tercet {
     }
 
     /// Starts a cluster with an archive on the same disk, and with these further flags for `tercet up`.
-    pub(crate) async fn archiving(place: &Place, workers: u16, flags: &[&str]) -> anyhow::Result<Self> {
+    pub(crate) async fn archiving(
+        place: &Installation,
+        workers: u16,
+        flags: &[&str],
+    ) -> anyhow::Result<Self> {
         let archive = tempfile::tempdir_in(&place.dir)?;
         let path = archive.path().display().to_string();
         let flag = format!("--archive={path}");
@@ -85,7 +89,11 @@ impl Tercet {
     }
 
     /// Starts a cluster with an archive, and with TLS between the parts. Clients use neither TLS nor a password.
-    pub(crate) async fn production(place: &Place, workers: u16, frontends: u16) -> anyhow::Result<Self> {
+    pub(crate) async fn production(
+        place: &Installation,
+        workers: u16,
+        frontends: u16,
+    ) -> anyhow::Result<Self> {
         let dir = tempfile::tempdir_in(&place.dir)?;
         let path = |name: &str| dir.path().join(name).display().to_string();
         place.tercet.call(&["certs", &path("tls"), "--host=localhost,127.0.0.1"]).await?;
@@ -100,7 +108,7 @@ impl Tercet {
     }
 
     /// With a Redis replica. `None`: Redis is not installed.
-    pub(super) async fn followed(place: &Place, workers: u16) -> anyhow::Result<Option<Self>> {
+    pub(super) async fn followed(place: &Installation, workers: u16) -> anyhow::Result<Option<Self>> {
         if !is_installed(REDIS) {
             return Ok(None);
         }
@@ -142,7 +150,7 @@ impl Tercet {
 
     /// With more flags and variables for `tercet up`.
     pub(crate) async fn start_with(
-        place: &Place,
+        place: &Installation,
         workers: u16,
         flags: &[&str],
         env: &[(&str, &str)],
@@ -156,7 +164,7 @@ impl Tercet {
     }
 
     async fn launch(
-        place: &Place,
+        place: &Installation,
         workers: u16,
         flags: &[&str],
         env: &[(&str, &str)],
@@ -181,8 +189,8 @@ impl Tercet {
         load::connect(self.resp()).await
     }
 
-    /// Puts every worker behind a proxy that adds [`Place::delay`].
-    pub(super) async fn delayed(mut self, place: &Place) -> anyhow::Result<Self> {
+    /// Puts every worker behind a proxy that adds [`Installation::delay`].
+    pub(super) async fn delayed(mut self, place: &Installation) -> anyhow::Result<Self> {
         let parts = self.up.parts().await?;
         for part in parts.iter().filter(|part| part.kind == "worker" && !place.delay.is_zero()) {
             let (args, listen) =

@@ -10,7 +10,7 @@ use tercet_common::ring_config::Active;
 use tercet_common::shards::plan::Stage;
 use tercet_common::shards::{Shard, Tenure};
 use tercet_common::{Database, RingConfig};
-use tercet_membership::reconciler::{Action, Held, Reconciler, Situation};
+use tercet_membership::reconciler::{Action, OwnTenure, Reconciler, Situation};
 
 use super::held::Phase;
 use super::milestones::Milestone;
@@ -127,7 +127,7 @@ impl World {
     /// situation, so that it must be asked again.
     fn reconcile(&mut self, nth: usize, configuration: &Arc<Configuration>) -> bool {
         let (now, ring, host) = (self.now, &*configuration.ring, self.host(nth));
-        let held = host.held.values().map(|(shard, _)| Held {
+        let held = host.held.values().map(|(shard, _)| OwnTenure {
             shard: shard.clone(),
             is_stuck: false,
             database: host.database,

@@ -7,10 +7,10 @@
 //! Shards divide the few partitions of a schedule among them, because tables of 1,024 rows are slow.
 
 mod faults;
-pub(crate) mod held;
 pub(crate) mod host;
 pub(crate) mod milestones;
 pub(crate) mod reports;
+pub(crate) mod tenure;
 
 use tercet_common::{Incarnation, PartitionId, Partitions, RingConfig};
 

@@ -35,7 +35,7 @@ fn finish(gc_threshold: Ballot) -> ReplicaRequest {
 }
 
 fn flushed(ballot: Ballot) -> ReplicaReply {
-    ReplicaReply::Version(Box::new(Held { ballot, row: None, gc_threshold: Ballot::ZERO }))
+    ReplicaReply::Version(Box::new(ReplicaVersion { ballot, row: None, gc_threshold: Ballot::ZERO }))
 }
 
 /// A joining replica that was a replica in epoch 1, with the epoch durable already.

@@ -8,7 +8,7 @@ use super::*;
 use crate::store::Damage;
 
 fn flawed(flaw: Flaw, ballot: Ballot) -> ReplicaReply {
-    ReplicaReply::Flawed(flaw, Box::new(Held { ballot, ..Held::default() }))
+    ReplicaReply::Flawed(flaw, Box::new(ReplicaVersion { ballot, ..ReplicaVersion::default() }))
 }
 
 fn mend(mending: Mending) -> ReplicaRequest {

@@ -411,8 +411,8 @@ impl World {
     }
 
     /// Asserts that a reply shows neither a stale row nor a stale flush.
-    fn check_shown(&self, hash: KeyHash, held: &Held) {
-        let Held { ballot, row, .. } = held;
+    fn check_shown(&self, hash: KeyHash, held: &ReplicaVersion) {
+        let ReplicaVersion { ballot, row, .. } = held;
         if ballot.epoch >= Epoch(JOINT) {
             assert!(self.disk.applied.contains(ballot), "{ballot} was never stored");
         } else if row.is_some() {

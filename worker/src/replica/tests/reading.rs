@@ -11,7 +11,11 @@ fn the_first_read_asks_the_database_and_the_second_the_cache() {
     let digest = ReplicaRequest::Get { epoch: Epoch(1), key: key("a"), digest: true };
     assert_eq!(
         rig.ask(digest),
-        ReplicaReply::Version(Box::new(Held { ballot: row.ballot, row: None, gc_threshold: Ballot::ZERO }))
+        ReplicaReply::Version(Box::new(ReplicaVersion {
+            ballot: row.ballot,
+            row: None,
+            gc_threshold: Ballot::ZERO
+        }))
     );
     rig.submit(get("nothing"));
     rig.read(None);
@@ -158,7 +162,7 @@ fn a_row_below_the_flush_is_a_tombstone_at_the_flush() {
     assert_eq!(rig.ask(get("cached")), version(row_at("cached", term(1).ballot(1))), "not committed yet");
     rig.commit();
     rig.answers();
-    let flushed = ReplicaReply::Version(Box::new(Held {
+    let flushed = ReplicaReply::Version(Box::new(ReplicaVersion {
         ballot: term(1).ballot(5),
         row: None,
         gc_threshold: Ballot::ZERO,

@@ -320,7 +320,7 @@ fn flushes_that_end_out_of_order_leave_the_higher_one() {
     assert_eq!(rig.answers(), [(1, ReplicaReply::Stored), (2, ReplicaReply::Stored)]);
     rig.submit(get("a"));
     rig.read(None);
-    let flushed = ReplicaReply::Version(Box::new(Held {
+    let flushed = ReplicaReply::Version(Box::new(ReplicaVersion {
         ballot: term(1).ballot(5),
         row: None,
         gc_threshold: Ballot::ZERO,
@@ -339,7 +339,7 @@ fn a_flush_concerns_database_0_alone() {
     rig.submit(ReplicaRequest::Put { row: row.clone() });
     rig.commit();
     assert!(matches!(rig.answers()[..], [(_, ReplicaReply::Stored)]));
-    let held = Held { ballot: row.ballot, row: Some(row.clone()), gc_threshold: Ballot::ZERO };
+    let held = ReplicaVersion { ballot: row.ballot, row: Some(row.clone()), gc_threshold: Ballot::ZERO };
     let get = ReplicaRequest::Get { epoch: Epoch(1), key: row.key, digest: false };
     assert_eq!(rig.ask(get), ReplicaReply::Version(Box::new(held)));
 }

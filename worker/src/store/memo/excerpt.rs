@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 
 use tercet_common::{Databases, PartitionId, Row};
 
-use super::super::Place;
+use super::super::RowAddress;
 use super::Moment;
 
 /// The most rows that an excerpt holds. Databases with more rows, or with keys longer than `EXCERPT_KEY_BYTES_MAX`, are
@@ -18,7 +18,7 @@ pub(in crate::store) struct Excerpt {
     pub(super) databases: Databases,
     /// The databases' rows without their values, including tombstones and flushed rows. Rows of the partitions in
     /// `unknown` are outdated.
-    rows: BTreeMap<Place, Row>,
+    rows: BTreeMap<RowAddress, Row>,
     /// The partitions whose rows must be read from the table again. Unless the databases are small, that is all of
     /// them.
     unknown: BTreeSet<PartitionId>,
@@ -87,7 +87,7 @@ impl Excerpt {
     pub(in crate::store) fn keep(
         &mut self,
         partitions: &[PartitionId],
-        rows: Vec<(Place, Row)>,
+        rows: Vec<(RowAddress, Row)>,
         read_at: Moment,
     ) {
         if !self.is_small() {
@@ -104,7 +104,7 @@ impl Excerpt {
 
     /// Iterates over the excerpt's rows in order of place, starting at `from`. The caller must stop at the first
     /// unknown partition.
-    pub(in crate::store) fn rows_from(&self, from: Place) -> impl Iterator<Item = (Place, &Row)> {
+    pub(in crate::store) fn rows_from(&self, from: RowAddress) -> impl Iterator<Item = (RowAddress, &Row)> {
         self.rows.range(from..).map(|(place, row)| (*place, row))
     }
 }

@@ -15,7 +15,7 @@ use tercet_common::{Database, Databases, KeyHash, PartitionId, Row, UnixMillis};
 
 pub(super) use self::excerpt::{EXCERPT_KEY_BYTES_MAX, EXCERPT_ROWS_MAX, Excerpt};
 pub(super) use self::filter::{FILTER_KEYS_MAX, Filter};
-use super::Place;
+use super::RowAddress;
 
 /// The most excerpts that are cached. It is enough for the default databases, and the ranges that FLUSHALL lists.
 const EXCERPTS_MAX: usize = 20;
@@ -78,7 +78,7 @@ impl Memo {
     }
 
     /// Reports a row that may have been written.
-    pub(super) fn wrote(&mut self, (id, hash): Place, row: &Row) {
+    pub(super) fn wrote(&mut self, (id, hash): RowAddress, row: &Row) {
         self.recount(id);
         if let Some(filter) = &mut self.partitions[id.index()].filter {
             filter.insert(hash);

@@ -7,16 +7,16 @@ use tercet_common::{PartitionId, Piece, Promise, Row};
 
 use super::durable::Durable;
 use super::{Data, MemoryDisk};
-use crate::store::{Damage, Place, RingRegister, StoreError, body_place, row_id};
+use crate::store::{Damage, RingRegister, RowAddress, StoreError, body_place, row_id};
 
 impl MemoryDisk {
     /// The places of all rows.
-    pub fn places(&self) -> Vec<Place> {
+    pub fn places(&self) -> Vec<RowAddress> {
         self.0.data.lock().durable.rows.keys().copied().collect()
     }
 
     /// Changes a stored row behind the store's back.
-    pub fn damage_row(&self, place: Place, change: impl FnOnce(&mut Row)) {
+    pub fn damage_row(&self, place: RowAddress, change: impl FnOnce(&mut Row)) {
         let durable = &mut self.0.data.lock().durable;
         if let Some(row) = durable.rows.get_mut(&place) {
             durable.originals.entry(place).or_insert_with(|| row.clone());
@@ -25,7 +25,7 @@ impl MemoryDisk {
     }
 
     /// Changes or removes the pieces of the body that a row names.
-    pub fn damage_pieces(&self, place: Place, change: impl FnOnce(&mut BTreeMap<u32, Piece>)) {
+    pub fn damage_pieces(&self, place: RowAddress, change: impl FnOnce(&mut BTreeMap<u32, Piece>)) {
         let durable = &mut self.0.data.lock().durable;
         let file =
             durable.rows.get(&place).and_then(|row| Some((body_place(&row.key), row.content.body()?.root)));
@@ -33,7 +33,7 @@ impl MemoryDisk {
     }
 
     /// Loses a row to an unreadable file, which leaves a hole of its hash or of its whole partition. The store is lost.
-    pub fn lose_row(&self, place @ (partition, hash): Place, is_wide: bool) {
+    pub fn lose_row(&self, place @ (partition, hash): RowAddress, is_wide: bool) {
         self.lose();
         let mut data = self.0.data.lock();
         let (generation, durable) = (data.opened + 1, &mut data.durable);
@@ -59,7 +59,7 @@ impl MemoryDisk {
     /// Whether a partition has no hole, and each of its rows is what was stored, with all its pieces and checksums.
     pub fn is_whole(&self, partition: PartitionId) -> bool {
         let durable = &self.0.data.lock().durable;
-        let is_intact = |(place, row): (&Place, &Row)| {
+        let is_intact = |(place, row): (&RowAddress, &Row)| {
             let has_piece = |body, nth| {
                 let at = super::PieceOf { place: body_place(&row.key), body, nth };
                 durable.read_piece(at).is_some_and(|piece| piece.checksum.is_some() && at.fits(&piece))
@@ -88,12 +88,12 @@ impl Data {
 
 impl Durable {
     /// The highest version that was stored at a place.
-    pub(super) fn undamaged(&self, place: Place) -> Option<&Row> {
+    pub(super) fn undamaged(&self, place: RowAddress) -> Option<&Row> {
         let stored = self.originals.get(&place).or(self.rows.get(&place));
         stored.into_iter().chain(self.lost.get(&place)).max_by_key(|row| row.ballot)
     }
 
-    pub(super) fn has_damaged_header(&self, place: Place) -> bool {
+    pub(super) fn has_damaged_header(&self, place: RowAddress) -> bool {
         let header =
             |row: &Row| (row.key.clone(), row.ballot, row.content.data_type(), row.content.expires_at());
         self.originals
@@ -101,14 +101,14 @@ impl Durable {
             .is_some_and(|original| self.rows.get(&place).is_some_and(|row| header(row) != header(original)))
     }
 
-    pub(super) fn damage(&self, place: Place) -> Option<Damage> {
+    pub(super) fn damage(&self, place: RowAddress) -> Option<Damage> {
         if self.has_damaged_header(place) {
             return Some(Damage::Header);
         }
         self.rows.get(&place).filter(|row| row.is_damaged()).map(|row| Damage::Value(row.ballot))
     }
 
-    pub(super) fn read(&self, places: &[Place]) -> Result<Vec<Option<Row>>, StoreError> {
+    pub(super) fn read(&self, places: &[RowAddress]) -> Result<Vec<Option<Row>>, StoreError> {
         let damaged: BTreeMap<_, _> =
             places.iter().filter_map(|place| Some((row_id(*place), self.damage(*place)?))).collect();
         if !damaged.is_empty() {

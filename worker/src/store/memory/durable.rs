@@ -9,7 +9,7 @@ use tercet_common::{Ballot, Body, BodyId, Content, KeyHash, PartitionId, Piece, 
 
 use super::super::{
     CONFLICT_BYTES_MAX, CONFLICTS_MAX, CommitBatch, Conflict, LooseBody, PartitionChange, PartitionRecord,
-    PieceOf, Place, RingRegister, RowOutcome, Stretch, Write, digest_entry, place_of, places_naming,
+    PieceOf, RingRegister, RowAddress, RowOutcome, Stretch, Write, digest_entry, place_of, places_naming,
 };
 
 /// A durable transaction.
@@ -43,12 +43,12 @@ pub(super) struct Durable {
     witnesses: BTreeMap<WorkerId, HighWaterMark>,
     conflicts: Vec<Conflict>,
     /// The pieces of each body, by number.
-    pub(super) pieces: BTreeMap<(Place, BodyId), BTreeMap<u32, Piece>>,
+    pub(super) pieces: BTreeMap<(RowAddress, BodyId), BTreeMap<u32, Piece>>,
     /// The original versions of rows that a test has damaged. Comparing with them stands in for the checksums of
     /// headers.
-    pub(super) originals: BTreeMap<Place, Row>,
+    pub(super) originals: BTreeMap<RowAddress, Row>,
     /// The rows that were lost in holes that are still open.
-    pub(super) lost: BTreeMap<Place, Row>,
+    pub(super) lost: BTreeMap<RowAddress, Row>,
     pub(super) has_damaged_promises: bool,
 }
 
@@ -105,14 +105,14 @@ impl Durable {
         (data.len() as u64 == body.len).then(|| data.slice(piece.start as usize..piece.end as usize).into())
     }
 
-    pub(super) fn find_body(&self, place: Place, body: Body) -> Option<Body> {
+    pub(super) fn find_body(&self, place: RowAddress, body: Body) -> Option<Body> {
         Self::in_each_file(body).find(|body| {
             let pieces = self.pieces.get(&(place, body.root)).into_iter().flat_map(BTreeMap::values);
             pieces.map(|piece| piece.data.len() as u64).sum::<u64>() == body.len
         })
     }
 
-    fn names(&self, place: Place, root: BodyId) -> bool {
+    fn names(&self, place: RowAddress, root: BodyId) -> bool {
         self.rows.get(&place).and_then(|row| row.content.body()).is_some_and(|body| body.root == root)
     }
 
@@ -272,7 +272,7 @@ impl Durable {
         hashes.into_iter().filter_map(|hash| self.shown((partition, hash))).collect()
     }
 
-    fn entry(&self, place: Place) -> Option<DigestEntry> {
+    fn entry(&self, place: RowAddress) -> Option<DigestEntry> {
         let row = self.rows.get(&place)?;
         Some(if self.has_damaged_header(place) {
             DigestEntry::damaged(place.1)
@@ -282,11 +282,11 @@ impl Durable {
     }
 
     /// Returns the digest entry of the row at `place`, unless there is no row or it is known to be flushed.
-    fn shown(&self, place: Place) -> Option<DigestEntry> {
+    fn shown(&self, place: RowAddress) -> Option<DigestEntry> {
         self.entry(place).filter(|_| self.has_damaged_header(place) || !self.flushed(&self.rows[&place]))
     }
 
-    fn delete(&mut self, place: Place) {
+    fn delete(&mut self, place: RowAddress) {
         self.rows.remove(&place);
         self.originals.remove(&place);
     }

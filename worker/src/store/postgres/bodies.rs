@@ -7,7 +7,7 @@ use tercet_common::{Body, BodyId, Incarnation, KeyHash, Piece};
 use tercet_scheduler::Job;
 use tokio_postgres::types::ToSql;
 
-use super::super::{LooseBody, PieceOf, Place, StoreError, places_naming};
+use super::super::{LooseBody, PieceOf, RowAddress, StoreError, places_naming};
 use super::Session;
 use super::columns::{HashColumn, checksum_at, partition_id, signed, smallint};
 use super::commit::execute_or_reopen;
@@ -140,7 +140,11 @@ async fn read_grown(
     Ok(wanted.map(|bytes| Bytes::copy_from_slice(bytes).into()))
 }
 
-pub(super) async fn find(session: &Session, place: Place, body: Body) -> Result<Option<Body>, StoreError> {
+pub(super) async fn find(
+    session: &Session,
+    place: RowAddress,
+    body: Body,
+) -> Result<Option<Body>, StoreError> {
     let (partition, hash, id) = (smallint(place.0), HashColumn(place.1.0), id_column(body.id));
     let (copy, len) = (id_column(body.id.copy()), signed(body.len)?);
     if !body.id.is_log() {

@@ -15,7 +15,7 @@ use tokio_postgres::types::{FromSql, IsNull, ToSql, Type, to_sql_checked};
 
 use super::super::codec::{decode_clock, encode_clock};
 use super::super::size::outer_len;
-use super::super::{CommitBatch, Damage, Place, StoreError, place_of};
+use super::super::{CommitBatch, Damage, RowAddress, StoreError, place_of};
 use super::bodies::id_column;
 
 /// `entry.kind` of a tombstone; other numbers are [`DataType`] codes.
@@ -140,7 +140,7 @@ pub(super) const VALUE_LEN_COLUMN: usize = 9;
 /// that, it comes empty, and only its header is checked.
 pub(super) fn row_at(
     stored: &Stored,
-    place: Place,
+    place: RowAddress,
     column: usize,
     value: Option<usize>,
 ) -> Result<Row, Damage> {
@@ -193,7 +193,7 @@ pub(super) fn checksum_column(checksum: Checksum) -> i64 {
 }
 
 /// Reads a row's place from the two columns that start at `column`: partition and key hash.
-pub(super) fn place_at(stored: &Stored, column: usize) -> Result<Place, StoreError> {
+pub(super) fn place_at(stored: &Stored, column: usize) -> Result<RowAddress, StoreError> {
     Ok((partition_id(stored.get(column))?, KeyHash(stored.get::<_, HashColumn>(column + 1).0)))
 }
 
@@ -267,7 +267,7 @@ pub(super) struct RowColumns<'a> {
 }
 
 impl<'a> RowColumns<'a> {
-    pub(super) fn new(rows: impl IntoIterator<Item = (Place, &'a Row)>) -> Result<Self, StoreError> {
+    pub(super) fn new(rows: impl IntoIterator<Item = (RowAddress, &'a Row)>) -> Result<Self, StoreError> {
         let rows = rows.into_iter();
         let mut columns = Self::with_capacity(rows.size_hint().0);
         rows.into_iter().try_for_each(|(place, row)| columns.push(place, row))?;
@@ -329,7 +329,7 @@ impl<'a> RowColumns<'a> {
         }
     }
 
-    fn push(&mut self, place: Place, row: &'a Row) -> Result<(), StoreError> {
+    fn push(&mut self, place: RowAddress, row: &'a Row) -> Result<(), StoreError> {
         let kind = row.content.data_type().map_or(TOMBSTONE, |data_type| i16::from(data_type.code()));
         let value = match &row.content {
             Content::Value { data, .. } => Some(data.as_ref()),

@@ -22,7 +22,7 @@ use tokio_postgres::{Statement, ToStatement};
 use super::super::codec::{encode_places, encode_rows};
 use super::super::ledger::Seen;
 use super::super::memtable::REDO_DISK_BYTES;
-use super::super::{CommitBatch, CommitOutcome, Place, RowOutcome, StoreError, Write};
+use super::super::{CommitBatch, CommitOutcome, RowAddress, RowOutcome, StoreError, Write};
 use super::Session;
 use super::columns::{
     HEADER_CHECKSUM, HashColumn, PartitionColumns, RowColumns, ballot_at, ballot_numbers, flushed,
@@ -211,7 +211,7 @@ struct Routes<'a> {
     /// The rows to append to the redo log.
     redo: Vec<&'a Write>,
     /// Upserted rows that supersede one in the memtable.
-    replaced: Vec<(Place, Ballot)>,
+    replaced: Vec<(RowAddress, Ballot)>,
 }
 
 impl<'a> Routes<'a> {

@@ -8,7 +8,7 @@ use tokio_postgres::Row as Stored;
 
 use super::super::memo::{EXCERPT_KEY_BYTES_MAX, EXCERPT_ROWS_MAX};
 use super::super::memtable::View;
-use super::super::{ListOptions, Lister, Listing, Page, Place, RowId, ScanOptions, StoreError, merge};
+use super::super::{ListOptions, Lister, Listing, Page, RowAddress, RowId, ScanOptions, StoreError, merge};
 use super::Session;
 use super::columns::{database_column, has_damaged_header, place_at, row_at, row_columns, smallint};
 use super::read::query;
@@ -124,8 +124,8 @@ impl Span<'_> {
     /// on from. `None` if the very first partition is unknown.
     fn read<T, R>(
         &self,
-        pick: impl Fn(Place, &Row) -> Option<T>,
-        merge: impl FnOnce(Vec<T>, Option<Place>, View<'_>, &dyn Fn(PartitionId) -> Ballot) -> R,
+        pick: impl Fn(RowAddress, &Row) -> Option<T>,
+        merge: impl FnOnce(Vec<T>, Option<RowAddress>, View<'_>, &dyn Fn(PartitionId) -> Ballot) -> R,
     ) -> Option<R> {
         let Self { session, databases, from, last_partition, limit } = *self;
         let (memtable, purge, mut memo) =
@@ -150,7 +150,7 @@ impl Span<'_> {
 
 /// Decodes a result row for an excerpt. Returns `None` if the key is too long or the row is damaged, and pages then
 /// come from the table.
-fn placed_row(stored: &Stored) -> Option<(Place, Row)> {
+fn placed_row(stored: &Stored) -> Option<(RowAddress, Row)> {
     let place = place_at(stored, 0).ok().filter(|_| stored.get(3))?;
     Some((place, row_at(stored, place, 4, None).ok()?))
 }

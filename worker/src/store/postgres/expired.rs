@@ -12,7 +12,7 @@ use tercet_common::{Databases, PartitionId, Row, UnixMillis};
 use tokio_postgres::types::ToSql;
 
 use super::super::memo::Moment;
-use super::super::{DamagedRow, Page, Place, RowId, ScanOptions, StoreError, merge, row_id};
+use super::super::{DamagedRow, Page, RowAddress, RowId, ScanOptions, StoreError, merge, row_id};
 use super::columns::{database_column, key_at, partition_id, place_at, row_at, row_columns, smallint};
 use super::read::{Reading, query};
 use super::{Session, redo};
@@ -42,7 +42,7 @@ type Starts = BTreeMap<PartitionId, UnixMillis>;
 
 /// A row of the table that expires by the time in question.
 struct Found {
-    place: Place,
+    place: RowAddress,
     expires_at: UnixMillis,
     row: Result<Row, DamagedRow>,
 }

@@ -11,7 +11,7 @@ use tokio_postgres::Row as Stored;
 use tokio_postgres::types::ToSql;
 
 use super::super::{
-    Damage, DamagedRow, ListOptions, Listed, Lister, Listing, Place, RowId, StoreError, behind, merge,
+    Damage, DamagedRow, ListOptions, Listed, Lister, Listing, RowAddress, RowId, StoreError, behind, merge,
 };
 use super::columns::{
     HashColumn, TOMBSTONE, ballot_at, database_column, has_damaged_header, key_at, place_at, smallint,
@@ -131,7 +131,7 @@ pub(super) async fn list(
 async fn query_step(
     session: &Session,
     sql: &str,
-    (partition, hash): Place,
+    (partition, hash): RowAddress,
     options: &ListOptions,
     limit: usize,
 ) -> Result<Vec<Stored>, StoreError> {
@@ -177,7 +177,7 @@ impl Seen {
 }
 
 /// Converts a result row to a listed key with its ballot, or returns `None` if the row is damaged.
-fn listed_at(row: &Stored, place: Place) -> Option<Listed> {
+fn listed_at(row: &Stored, place: RowAddress) -> Option<Listed> {
     let ballot = ballot_at(row, 5).ok().filter(|_| !row.get::<_, bool>(10))?;
     let data_type = DataType::from_code(row.get::<_, i16>(3).try_into().ok()?)?.shown();
     let key = key_at(row, 2, 9)?;

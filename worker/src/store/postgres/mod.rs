@@ -96,8 +96,8 @@ use super::memo::{Memo, Moment};
 use super::memtable::Memtable;
 use super::{
     CommitBatch, CommitOutcome, Conflict, Counts, ListOptions, Listing, Loaded, LooseBody, Page,
-    PartitionChange, PieceOf, Place, RingRegister, RowId, ScanOptions, Share, Store, StoreError, Stretch,
-    Usage,
+    PartitionChange, PieceOf, RingRegister, RowAddress, RowId, ScanOptions, Share, Store, StoreError,
+    Stretch, Usage,
 };
 use crate::Config;
 
@@ -428,7 +428,7 @@ impl Session {
     /// `rest` any flushes and deletions.
     fn table_changed<'a>(
         &self,
-        rows: impl Iterator<Item = (Place, &'a Row)>,
+        rows: impl Iterator<Item = (RowAddress, &'a Row)>,
         rest: impl FnOnce(&mut Purge, &mut Memo),
     ) {
         let (mut purge, mut memo) = (self.purge.lock(), self.memo.lock());
@@ -609,7 +609,7 @@ impl Store for PostgresStore {
         })
     }
 
-    fn find_body(&self, place: Place, body: Body) -> BoxFuture<'_, Result<Option<Body>, StoreError>> {
+    fn find_body(&self, place: RowAddress, body: Body) -> BoxFuture<'_, Result<Option<Body>, StoreError>> {
         self.call(move |session| async move { bodies::find(&session, place, body).await })
     }
 

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use tercet_common::{PartitionId, Row};
 
 use super::super::memo::{FILTER_KEYS_MAX, Filter};
-use super::super::{Place, StoreError};
+use super::super::{RowAddress, StoreError};
 use super::Session;
 use super::columns::{HashColumn, RowColumns, partition_id, smallint};
 use super::commit::{INSERT_ROWS, execute_or_reopen, prepared};
@@ -51,8 +51,8 @@ pub(super) async fn are_absent(session: &Session, partition: PartitionId, hashes
 /// Writes those of the sorted rows that are new, and returns the others.
 pub(super) async fn insert<'a>(
     session: &Session,
-    rows: &[(Place, &'a Row)],
-) -> Result<Vec<(Place, &'a Row)>, StoreError> {
+    rows: &[(RowAddress, &'a Row)],
+) -> Result<Vec<(RowAddress, &'a Row)>, StoreError> {
     if let Err(error) = read_filters(session, rows).await {
         tracing::debug!(%error, "cannot tell which keys are new");
     }
@@ -78,7 +78,7 @@ pub(super) async fn insert<'a>(
 }
 
 /// Reads as many of the missing filters as fit one short statement.
-async fn read_filters(session: &Session, rows: &[(Place, &Row)]) -> Result<(), StoreError> {
+async fn read_filters(session: &Session, rows: &[(RowAddress, &Row)]) -> Result<(), StoreError> {
     if session.rows.load(Ordering::Relaxed) > LARGE_TABLE_ROWS && session.scheduler.share().is_some() {
         return Ok(());
     }

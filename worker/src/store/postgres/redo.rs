@@ -27,7 +27,7 @@ use tokio_postgres::{Client, Statement};
 
 use super::super::codec::decode_rows;
 use super::super::memtable::{Batch, Memtable, parts};
-use super::super::{Place, RowOutcome, StoreError, place_of};
+use super::super::{RowAddress, RowOutcome, StoreError, place_of};
 use super::columns::{HashColumn, RowColumns, checksum_column, signed, unsigned};
 use super::commit::{UPSERT_ROWS, execute_or_reopen, outcomes, prepared};
 use super::connect::within;
@@ -215,7 +215,7 @@ async fn apply(session: &Session, mut batch: Batch) -> Result<(), StoreError> {
     Ok(())
 }
 
-async fn write(session: &Session, batch: &[(Place, &Row)]) -> Result<(), StoreError> {
+async fn write(session: &Session, batch: &[(RowAddress, &Row)]) -> Result<(), StoreError> {
     let batch = &new_keys::insert(session, batch).await?;
     if batch.is_empty() {
         return Ok(());
@@ -237,7 +237,7 @@ async fn write_blocked(
     client: Pooled,
     upsert: &Statement,
     mut rows: RowColumns<'_>,
-    batch: &[(Place, &Row)],
+    batch: &[(RowAddress, &Row)],
 ) -> Result<(), StoreError> {
     for ((place, row), outcome) in batch.iter().zip(outcomes(session, &client, &rows, HashSet::new()).await?)
     {

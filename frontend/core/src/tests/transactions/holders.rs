@@ -10,7 +10,7 @@ use super::*;
 use crate::{Moved, Payload, Transfer};
 
 /// A cluster whose writes all go through the log, with every body that has been uploaded.
-struct Held {
+struct WithBodies {
     all: Tenures,
     bodies: BTreeMap<(RowId, BodyId), Bytes>,
 }
@@ -19,7 +19,7 @@ fn large(byte: u8) -> Content {
     Content::string(vec![byte; LogLimits::default().inline_value_max + 1], Some(UnixMillis(i64::MAX)))
 }
 
-impl Held {
+impl WithBodies {
     fn new() -> Self {
         let mut all = Tenures::new();
         all.frontends[0].0.use_holders(true);
@@ -67,7 +67,7 @@ impl Held {
 
 #[test]
 fn the_row_of_a_key_names_the_body_of_its_last_holder() {
-    let mut held = Held::new();
+    let mut held = WithBodies::new();
     [1, 2].into_iter().for_each(|byte| held.set(large(byte)));
     assert_eq!(held.holders(), 2);
     held.all.checkpoint(0);
@@ -80,7 +80,7 @@ fn the_row_of_a_key_names_the_body_of_its_last_holder() {
 
 #[test]
 fn a_successor_reads_a_logged_value_through_its_holder() {
-    let mut held = Held::new();
+    let mut held = WithBodies::new();
     held.set(large(1));
     held.all.claim(&[]);
     held.all.checkpoint(1);
@@ -91,9 +91,10 @@ fn a_successor_reads_a_logged_value_through_its_holder() {
 
 #[test]
 fn a_holder_stays_while_its_step_is_carried_over() {
-    let mut held = Held::new();
+    let mut held = WithBodies::new();
     held.set(large(1));
-    let pass = |held: &mut Held| (0..3).for_each(|_| held.all.pass(0, LogLimits::default().segment_age_max));
+    let pass =
+        |held: &mut WithBodies| (0..3).for_each(|_| held.all.pass(0, LogLimits::default().segment_age_max));
     held.all.cut_off(0, KEYS_ONLY);
     pass(&mut held);
     held.all.world.with(0, |core| KEYS_ONLY.into_iter().for_each(|worker| core.peer(worker, true)));

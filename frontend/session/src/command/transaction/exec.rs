@@ -64,7 +64,7 @@ fn start(context: &mut SessionContext<'_>, queue: Queue, watched: Vec<Watched>) 
     let first_write = entries.iter().position(|entry| entry.may_write()).unwrap_or(entries.len());
     let last_script = entries.iter().rposition(|entry| Form::of(entry.spec).is_some()).unwrap_or(0);
     let steps = queue.commands.into_iter().enumerate().map(|(at, queued)| {
-        let place = Place {
+        let place = QueuePosition {
             is_unconditional: watched.is_empty() && at < first_write,
             precedes_script: at < last_script,
         };
@@ -85,7 +85,7 @@ fn start(context: &mut SessionContext<'_>, queue: Queue, watched: Vec<Watched>) 
 
 /// The facts about a queued command's place in its transaction that decide when it may run.
 #[derive(Clone, Copy)]
-struct Place {
+struct QueuePosition {
     /// Whether no key is watched and no earlier command of the transaction writes.
     is_unconditional: bool,
     precedes_script: bool,
@@ -94,7 +94,7 @@ struct Place {
 fn step(
     context: &mut SessionContext<'_>,
     Queued { entry, mut words }: Queued,
-    place: Place,
+    place: QueuePosition,
 ) -> QueuedCommand {
     if let Err(denial) = context.session.permit(context.gateway, entry, &words, log::Context::Multi) {
         return QueuedCommand::Started(Err(denial.error_in_exec()));
@@ -131,7 +131,7 @@ fn step(
 
 /// Returns when, relative to its transaction, a queued command about the server runs. Returns
 /// `None` for one that needs the connection's own session.
-fn when(entry: &Entry, place: Place) -> Option<When> {
+fn when(entry: &Entry, place: QueuePosition) -> Option<When> {
     match (entry.spec.group, entry.name) {
         ("connection" | "transactions" | "pubsub", _) | (_, "monitor") => None,
         // Queries have to see which indexes exist at their places.

@@ -40,9 +40,9 @@ const OLD_PREFIX_BITS: u32 = 30;
 
 /// A position between two keys in the order of listings: a partition and the first bits of a key hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place(u64);
+pub(super) struct ScanPoint(u64);
 
-impl Place {
+impl ScanPoint {
     pub(super) const START: Self = Self(0);
 
     /// The place before all keys that share the position's partition and prefix.
@@ -69,25 +69,28 @@ impl Place {
 /// The state of a scan that its client keeps between two calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Cursor {
-    pub(super) place: Place,
+    pub(super) place: ScanPoint,
     /// The number under which keys may have been read ahead for this scan, or 0 if it has none yet.
     pub(super) number: ScanNumber,
 }
 
 impl Cursor {
     /// The cursor 0, which starts a scan when a client sends it, and ends the scan when it is returned.
-    pub(super) const ZERO: Self = Self { place: Place::START, number: 0 };
+    pub(super) const ZERO: Self = Self { place: ScanPoint::START, number: 0 };
 
     /// Parses a cursor of either form. An old one leads to its place or a few keys before it, and loses its number.
     pub(super) fn parse(text: &[u8]) -> Result<Self, CommandError> {
         let bits = std::str::from_utf8(text).ok().and_then(|text| text.parse::<u64>().ok());
         let bits = bits.ok_or(CommandError::text("ERR invalid cursor"))?;
         if bits >> CURSOR_BITS != 0 || bits & MARK != MARK {
-            let place = Place(bits >> (OLD_NUMBER_BITS + OLD_PREFIX_BITS - PREFIX_BITS));
+            let place = ScanPoint(bits >> (OLD_NUMBER_BITS + OLD_PREFIX_BITS - PREFIX_BITS));
             return Ok(Self { place, number: 0 });
         }
         let fields = bits >> OLD_NUMBER_BITS << BITS_BELOW_MARK | bits & MASK_BELOW_MARK;
-        Ok(Self { place: Place(fields >> NUMBER_BITS), number: (fields % (1 << NUMBER_BITS)) as ScanNumber })
+        Ok(Self {
+            place: ScanPoint(fields >> NUMBER_BITS),
+            number: (fields % (1 << NUMBER_BITS)) as ScanNumber,
+        })
     }
 
     pub(super) fn as_number(self) -> u64 {
@@ -107,7 +110,7 @@ pub fn partition_of(cursor: &[u8]) -> Option<PartitionId> {
 
 /// The cursor before the first key of a partition.
 pub fn cursor_at(id: PartitionId) -> u64 {
-    Cursor { place: Place::before(RowId::start_of(id)), number: 0 }.as_number()
+    Cursor { place: ScanPoint::before(RowId::start_of(id)), number: 0 }.as_number()
 }
 
 #[cfg(test)]
@@ -133,8 +136,8 @@ mod tests {
     #[test]
     fn cursors_have_at_most_14_digits_and_lead_back() {
         for position in positions() {
-            let place = Place::before(position);
-            assert_eq!(place.position().map(Place::before), Some(place));
+            let place = ScanPoint::before(position);
+            assert_eq!(place.position().map(ScanPoint::before), Some(place));
             for number in [0, 1, 16, (1 << NUMBER_BITS) - 1] {
                 let cursor = Cursor { place, number };
                 assert!(cursor.as_number() < 10_u64.pow(14));
@@ -151,7 +154,7 @@ mod tests {
         for position in positions() {
             let last_number = if position.partition.get() < 16 { 4_079 } else { 4_095 };
             for number in [0, 1, 255, last_number] {
-                let expected = Cursor { place: Place::before(position), number: 0 };
+                let expected = Cursor { place: ScanPoint::before(position), number: 0 };
                 assert_eq!(parse(old_cursor(position, number)), expected);
             }
         }
@@ -161,7 +164,7 @@ mod tests {
     fn an_old_frontend_skips_no_key_with_a_new_cursor() {
         // A page that ends at the start of the order is the last one, and has the cursor 0.
         for position in positions().skip(1) {
-            let cursor = Cursor { place: Place::before(position), number: (1 << NUMBER_BITS) - 1 };
+            let cursor = Cursor { place: ScanPoint::before(position), number: (1 << NUMBER_BITS) - 1 };
             assert!(cursor.as_number() >> OLD_NUMBER_BITS <= old_cursor(position, 0) >> OLD_NUMBER_BITS);
         }
     }

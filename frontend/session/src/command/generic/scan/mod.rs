@@ -17,7 +17,7 @@ use tercet_coordinator::read_ahead::{self, Ahead};
 use tercet_coordinator::{Coordinator, OpError};
 use tercet_runner::Pending;
 
-use self::cursor::{Cursor, Place};
+use self::cursor::{Cursor, ScanPoint};
 pub use self::cursor::{cursor_at, partition_of};
 use crate::command::{Handler, Spec};
 
@@ -106,7 +106,7 @@ fn run(coordinator: &Coordinator, mut args: Args) -> Result<Pending, CommandErro
     };
     let now = Instant::now();
     // A scan of one shard ends elsewhere than one of the whole frontend, so they share no pages.
-    let is_here = |at| Place::before(at) == cursor.place && !coordinator.is_of_shard();
+    let is_here = |at| ScanPoint::before(at) == cursor.place && !coordinator.is_of_shard();
     let ahead = coordinator.ahead().take(cursor.number, &filter, is_here, now);
     let mut scan = Scan { cursor, began: now, options, filter, ahead, last: cursor.place, found: Vec::new() };
     if let Some(next) = scan.take() {
@@ -136,7 +136,7 @@ struct Scan {
     ahead: Option<Ahead>,
     /// The place of the last key that was examined, or of the client's cursor before the first. The
     /// returned cursor must lie past it.
-    last: Place,
+    last: ScanPoint,
     found: Vec<Reply>,
 }
 
@@ -153,10 +153,10 @@ impl Scan {
 
     /// Moves the matching keys that have been read into the reply, up to COUNT. Returns the place
     /// at which the next call continues, or `None` if more keys have to be read first.
-    fn take(&mut self) -> Option<Place> {
+    fn take(&mut self) -> Option<ScanPoint> {
         let ahead = self.ahead.as_mut()?;
         while let Some(next) = ahead.peek() {
-            let place = Place::of(next);
+            let place = ScanPoint::of(next);
             if self.found.len() >= self.options.count && place > self.last {
                 return Some(place);
             }
@@ -166,25 +166,25 @@ impl Scan {
                 self.found.push(Reply::Bulk(key.key.bytes()));
             }
         }
-        match ahead.next.map(Place::before) {
-            None => Some(Place::START),
+        match ahead.next.map(ScanPoint::before) {
+            None => Some(ScanPoint::START),
             Some(next) => (next > self.last && !self.found.is_empty()).then_some(next),
         }
     }
 
     /// Returns the place at which to end this call with an empty page, once it has taken
     /// [`EMPTY_PAGE_TIMEOUT`] and has advanced past the last place. Otherwise returns `None`.
-    fn give_up(&self, elapsed: Duration) -> Option<Place> {
-        let next = Place::before(self.ahead.as_ref()?.next?);
+    fn give_up(&self, elapsed: Duration) -> Option<ScanPoint> {
+        let next = ScanPoint::before(self.ahead.as_ref()?.next?);
         (elapsed >= EMPTY_PAGE_TIMEOUT && next > self.last).then_some(next)
     }
 
     /// Builds the reply with a cursor at `next`, and keeps the keys that were read ahead for the
     /// client's next call.
-    fn end(self, coordinator: &Coordinator, next: Place) -> Reply {
+    fn end(self, coordinator: &Coordinator, next: ScanPoint) -> Reply {
         let cursor = match self.ahead {
             _ if coordinator.is_of_shard() => Cursor { place: next, number: 0 },
-            Some(page) if next != Place::START => {
+            Some(page) if next != ScanPoint::START => {
                 let number = match self.cursor.number {
                     0 => coordinator.ahead().begin(self.began),
                     number => number,
@@ -365,14 +365,22 @@ mod tests {
         let (filter, began) = (KeyFilter::default(), Instant::now());
         let page = KeyPage { keys: ahead, next };
         let ahead = Some(Ahead::new(page, filter.clone(), began));
-        Scan { cursor: Cursor::ZERO, began, options, filter, ahead, last: Place::START, found: Vec::new() }
+        Scan {
+            cursor: Cursor::ZERO,
+            began,
+            options,
+            filter,
+            ahead,
+            last: ScanPoint::START,
+            found: Vec::new(),
+        }
     }
 
     #[test]
     fn a_key_that_was_read_ahead_is_returned_although_it_would_have_expired_without_a_renewal() {
         let key = ListedKey { expires_at: Some(UnixMillis(1)), ..listed(0) };
         let mut scan = scan_of(vec![key], None, 10);
-        assert_eq!((scan.take(), scan.found.len()), (Some(Place::START), 1));
+        assert_eq!((scan.take(), scan.found.len()), (Some(ScanPoint::START), 1));
     }
 
     #[test]
@@ -380,14 +388,14 @@ mod tests {
         let crowd: Vec<_> = (0..10).map(listed).collect();
         let position = |key: &ListedKey| RowId { partition: key.place.0, hash: key.place.1 };
         let mut scan = scan_of(crowd.clone(), None, 3);
-        assert_eq!((scan.take(), scan.found.len()), (Some(Place::START), 10));
+        assert_eq!((scan.take(), scan.found.len()), (Some(ScanPoint::START), 10));
         // The engine's page ends among these keys, so the scan must read on, however long it has taken.
         let mut scan = scan_of(crowd[..5].to_vec(), Some(position(&crowd[5])), 3);
         assert_eq!((scan.take(), scan.give_up(EMPTY_PAGE_TIMEOUT)), (None, None));
         // The page ends before these keys.
         let mut scan = scan_of(Vec::new(), Some(position(&crowd[0])), 3);
         assert_eq!(scan.take(), None);
-        assert_eq!(scan.give_up(EMPTY_PAGE_TIMEOUT), Some(Place::of(&crowd[0])));
+        assert_eq!(scan.give_up(EMPTY_PAGE_TIMEOUT), Some(ScanPoint::of(&crowd[0])));
     }
 
     #[test]

@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 use tercet_commands::{CommandError, Reply};
 use tercet_common::key::SLOTS;
 use tercet_coordinator::OpError;
-use tercet_coordinator::shards::{Place, ShardMap};
+use tercet_coordinator::shards::{ShardMap, ShardOwner};
 use tercet_coordinator::status::FrontendStatus;
 use tercet_os::net::resolve;
 use tercet_runner::Pending;
@@ -157,7 +157,7 @@ impl Topology {
         nodes[asked].offset = gateway.replication_offset();
         for (partitions, place) in &map.places {
             let owner = match place {
-                Place::There(other) => all
+                ShardOwner::There(other) => all
                     .iter()
                     .position(|it| u64::from_str_radix(&it.incarnation, 16) == Ok(other.incarnation.0)),
                 _ => None,

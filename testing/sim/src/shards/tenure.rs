@@ -26,7 +26,7 @@ pub(super) enum Phase {
 }
 
 #[derive(Debug)]
-pub(crate) struct Held {
+pub(crate) struct SimulatedTenure {
     pub shard: Shard,
     pub(super) phase: Phase,
     pub(super) ending: Option<Ending>,
@@ -37,7 +37,7 @@ pub(crate) struct Held {
     is_due: bool,
 }
 
-impl Held {
+impl SimulatedTenure {
     pub(crate) fn has_ended(&self) -> bool {
         matches!(self.phase, Phase::Ended(_))
     }
@@ -61,7 +61,7 @@ impl Held {
 }
 
 impl World {
-    pub(super) fn held(&mut self, nth: usize) -> &mut Held {
+    pub(super) fn held(&mut self, nth: usize) -> &mut SimulatedTenure {
         self.frontends[nth].held.as_mut().expect("the place has a tenure")
     }
 
@@ -73,7 +73,13 @@ impl World {
         self.trace.say(self.now, || format!("f{} is the tenure of f{} for {shard:?}", nth + 1, process + 1));
         let is_hasty = self.random.percent(self.plan.hasty);
         let frontend = Frontend {
-            held: Some(Held { shard, phase: Phase::Recovering, ending: None, is_hasty, is_due: false }),
+            held: Some(SimulatedTenure {
+                shard,
+                phase: Phase::Recovering,
+                ending: None,
+                is_hasty,
+                is_due: false,
+            }),
             incarnation: Incarnation(self.random.below(16) << 16 | self.sharding.next_incarnation().0),
             life: free.map_or(0, |nth| self.frontends[nth].life) + 1,
             began: self.now,
@@ -124,7 +130,7 @@ impl World {
         while self.can_advance(nth) {
             let is_closed =
                 self.frontends[nth].tenure.as_ref().is_some_and(|own| own.transactions.is_closed());
-            let Held { phase, ending, .. } = *self.held(nth);
+            let SimulatedTenure { phase, ending, .. } = *self.held(nth);
             let next = match (phase, ending) {
                 (Phase::Recovering, None) => Phase::Serving,
                 (Phase::Recovering | Phase::Serving, _) => Phase::Draining(self.patience()),
