@@ -8,8 +8,8 @@ use comfy_table::{Table, presets};
 use reqwest::Method;
 use tercet_cli::exit::Unreached;
 use tercet_cli::{output, units};
-use tercet_common::jobs::JobStatus;
 use tercet_coordinator::jobs::{COLUMNS, NONE, cells, pausable};
+use tercet_monitoring::jobs::JobStatus;
 
 use crate::frontend::{Frontend, FrontendAt};
 

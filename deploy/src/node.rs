@@ -8,7 +8,7 @@ use tercet_cli::args::{PasswordArgs, PlaceArgs};
 use tercet_cli::datadir::DataDir;
 use tercet_cli::exit::Unreached;
 use tercet_cli::output;
-use tercet_common::ring::REPLICAS;
+use tercet_ring::ring::REPLICAS;
 
 use crate::drain::{self, DrainArgs};
 use crate::failover;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use tercet_common::memory::Headroom;
-use tercet_common::metrics;
+use tercet_monitoring::metrics;
 use tercet_worker::store::PostgresStore;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;

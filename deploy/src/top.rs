@@ -10,8 +10,8 @@ use comfy_table::{CellAlignment, Table, presets};
 use serde::Serialize;
 use tercet_cli::exit::Unreached;
 use tercet_cli::output;
-use tercet_common::metrics::{CLIENTS, COMMAND_SECONDS, COMMANDS};
 use tercet_coordinator::status::ClusterStatus;
+use tercet_monitoring::metrics::{CLIENTS, COMMAND_SECONDS, COMMANDS};
 
 use crate::frontend::{Frontend, FrontendAt};
 use crate::{settings, status};

@@ -5,7 +5,7 @@
 //! drop fields that they don't know.
 
 use tercet_common::Incarnation;
-use tercet_common::ring_config::Active;
+use tercet_ring::ring_config::Active;
 
 use crate::convert::WireError;
 use crate::v1;
@@ -51,7 +51,8 @@ pub(crate) fn take(config: &mut v1::RingConfiguration) -> Result<Option<Active>,
 
 #[cfg(test)]
 mod tests {
-    use tercet_common::{Epoch, Member, RingConfig, WorkerId};
+    use tercet_common::{Epoch, WorkerId};
+    use tercet_ring::{Member, RingConfig};
 
     use super::*;
 

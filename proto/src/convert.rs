@@ -12,15 +12,16 @@ use tercet_common::clock::ClockError;
 use tercet_common::damage::Flaw;
 use tercet_common::key::KeyTooLong;
 use tercet_common::message::{LeaseRequest, Promises, ReplicaVersion};
-use tercet_common::ring::{MEMBERS_MAX, REPLICAS_MAX};
-use tercet_common::ring_config::Replicas;
-use tercet_common::ring_register::{Ask, RegisterState, Vote};
 use tercet_common::worker_id::InvalidWorkerId;
 use tercet_common::{
-    Assignment, Ballot, Body, BodyId, Checksum, ClusterIdentity, Content, DataType, Database, Epoch,
-    Incarnation, Key, KeyHash, Member, PARTITIONS, PartitionId, Promise, Refusal, ReplicaReply,
-    ReplicaRequest, RingConfig, RingError, Row, RowId, Term, UnixMillis, VectorClock, WorkerId,
+    Ballot, Body, BodyId, Checksum, Content, DataType, Database, Epoch, Incarnation, Key, KeyHash,
+    PARTITIONS, PartitionId, Promise, Refusal, ReplicaReply, ReplicaRequest, Row, RowId, Term, UnixMillis,
+    VectorClock, WorkerId,
 };
+use tercet_ring::ring::{MEMBERS_MAX, REPLICAS_MAX};
+use tercet_ring::ring_config::Replicas;
+use tercet_ring::ring_register::{Ask, RegisterState, Vote};
+use tercet_ring::{Assignment, ClusterIdentity, Member, RingConfig, RingError};
 
 use crate::{clock as wire, v1};
 

@@ -1,6 +1,6 @@
 //! Converts a worker's jobs to and from the wire, and limits their number and the length of their texts.
 
-use tercet_common::jobs::JobStatus;
+use tercet_monitoring::jobs::JobStatus;
 
 use crate::symptom::tidy;
 use crate::v1;

@@ -4,7 +4,9 @@
 //! A restarted worker may have lost data, and its replies must not be mistaken for those of the
 //! boot that was allowed to vote. So it refuses calls meant for another boot.
 
-use tercet_common::{ClusterIdentity, Secret, UnixMillis};
+use tercet_common::UnixMillis;
+use tercet_ring::ClusterIdentity;
+use tercet_settings::Secret;
 use tonic::Status;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tercet_common::{ClusterIdentity, Secret};
+use tercet_ring::ClusterIdentity;
+use tercet_settings::Secret;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 

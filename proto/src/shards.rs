@@ -6,9 +6,10 @@
 //! logs. That member stays after a merge: a worker that dropped the record of the last resharding could never vote for
 //! the configuration as it was proposed.
 
-use tercet_common::ring_config::Active;
-use tercet_common::shards::{Partitions, Resharding, SHARDS_MAX, Shard};
-use tercet_common::{Epoch, Incarnation, RingConfig};
+use tercet_common::{Epoch, Incarnation};
+use tercet_ring::RingConfig;
+use tercet_ring::ring_config::Active;
+use tercet_ring::shards::{Partitions, Resharding, SHARDS_MAX, Shard};
 
 use crate::convert::{WireError, database_from_wire};
 use crate::{active, v1};
@@ -67,7 +68,8 @@ pub(crate) fn take(wire: &mut v1::RingConfiguration) -> Result<(Vec<Shard>, Opti
 
 #[cfg(test)]
 mod tests {
-    use tercet_common::{Database, Member, WorkerId};
+    use tercet_common::{Database, WorkerId};
+    use tercet_ring::Member;
 
     use super::*;
 

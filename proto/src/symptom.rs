@@ -1,6 +1,6 @@
 //! Converts health symptoms to and from the wire, and limits their number and the length of their texts.
 
-use tercet_common::symptom::{Name, Symptom};
+use tercet_monitoring::symptom::{Name, Symptom};
 
 use crate::v1;
 

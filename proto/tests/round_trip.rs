@@ -13,16 +13,16 @@ use tercet_common::clock::{CLOCK_ENTRIES_MAX, ClockError};
 use tercet_common::damage::Flaw;
 use tercet_common::key::KEY_BYTES_MAX;
 use tercet_common::message::{LeaseRequest, Promises, ReplicaVersion};
-use tercet_common::ring::{MEMBERS_MAX, REPLICAS_MAX, VIRTUAL_NODES_MAX};
 use tercet_common::{
-    Ballot, Body, BodyId, Content, DataType, Database, Epoch, Incarnation, Key, Member, PARTITIONS,
-    PartitionId, Promise, Refusal, ReplicaReply, ReplicaRequest, RingConfig, RingError, Row, Term,
-    UnixMillis, VectorClock, WorkerId,
+    Ballot, Body, BodyId, Content, DataType, Database, Epoch, Incarnation, Key, PARTITIONS, PartitionId,
+    Promise, Refusal, ReplicaReply, ReplicaRequest, Row, Term, UnixMillis, VectorClock, WorkerId,
 };
 use tercet_proto::convert::{
     WireError, partition_from_wire, reply_from_wire, reply_to_wire, request_from_wire, request_to_wire,
 };
 use tercet_proto::{clock as wire, v1};
+use tercet_ring::ring::{MEMBERS_MAX, REPLICAS_MAX, VIRTUAL_NODES_MAX};
+use tercet_ring::{Member, RingConfig, RingError};
 
 const NUMBER_MAX: u64 = i64::MAX as u64;
 

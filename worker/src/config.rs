@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tercet_common::{Secret, WorkerId};
+use tercet_common::WorkerId;
+use tercet_settings::Secret;
 use tercet_settings::address::{self, ListenError, listen};
 use tercet_settings::parse::*;
 use tercet_settings::security::*;

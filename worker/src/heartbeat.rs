@@ -11,14 +11,14 @@ use std::time::Duration;
 
 use futures_util::{Stream, stream};
 use tercet_common::Epoch;
-use tercet_common::Secret;
-use tercet_common::backoff::BackoffPolicy;
 use tercet_common::message::KNOWS_HOLDERS;
-use tercet_common::metrics::{DAMAGE_FOUND, DAMAGED_PARTITIONS};
-use tercet_common::symptom::WithCauses;
+use tercet_monitoring::metrics::{DAMAGE_FOUND, DAMAGED_PARTITIONS};
+use tercet_monitoring::symptom::WithCauses;
 use tercet_proto::convert::partition_from_wire;
 use tercet_proto::v1::controller_client::ControllerClient;
 use tercet_proto::{jobs, life, symptom, v1};
+use tercet_retry::backoff::BackoffPolicy;
+use tercet_settings::Secret;
 use tercet_tls::{Tls, grpc};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;

@@ -13,7 +13,6 @@ use std::task::{Context, Poll};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
 use tercet_common::message::COUNT_EXCEPTIONS_MAX;
-use tercet_common::ring_register::Ask;
 use tercet_common::{
     Body, Checksum, Content, Database, Databases, KeyHash, PartitionId, Piece, Refusal, ReplicaReply,
     ReplicaRequest, Row, UnixMillis,
@@ -23,6 +22,7 @@ use tercet_proto::listing::{filter_of, keys_to_wire};
 use tercet_proto::sync::holes_to_wire;
 use tercet_proto::v1::replica_server::Replica as ReplicaService;
 use tercet_proto::{BATCH_BYTES_TARGET, BATCH_LEN_MAX, life, v1};
+use tercet_ring::ring_register::Ask;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::metadata::MetadataMap;

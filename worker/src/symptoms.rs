@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tercet_common::symptom::{Name, Symptom};
+use tercet_monitoring::symptom::{Name, Symptom};
 use tercet_tls::Tls;
 use tokio::time::Instant;
 use tracing::{info, warn};

@@ -14,11 +14,12 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use tercet_common::{
     Ballot, Content, Database, Epoch, Incarnation, Key, Promise, Refusal, ReplicaReply, ReplicaRequest, Row,
-    Secret, Term, VectorClock, WorkerId,
+    Term, VectorClock, WorkerId,
 };
 use tercet_proto::convert::{reply_from_wire, request_to_wire};
 use tercet_proto::v1::replica_client::ReplicaClient;
 use tercet_proto::{life, v1};
+use tercet_settings::Secret;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;

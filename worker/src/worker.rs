@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use metrics_exporter_prometheus::PrometheusHandle;
-use tercet_common::Secret;
-use tercet_common::metrics::BUILD_INFO;
+use tercet_monitoring::metrics::BUILD_INFO;
 use tercet_os::net::{TcpListener, TcpSocket};
 use tercet_proto::MESSAGE_BYTES_MAX;
 use tercet_proto::v1::replica_server::ReplicaServer;
+use tercet_settings::Secret;
 use tercet_tls::grpc;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;

@@ -5,10 +5,14 @@
 
 pub mod address;
 pub mod parse;
+pub mod pools;
+mod secret;
 pub mod security;
+pub mod text;
 pub mod units;
 
 use self::address::ListenError;
+pub use self::secret::Secret;
 
 /// A setting as `--help` and `docs/settings.md` describe it.
 #[derive(Debug)]

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tercet_common::ring::{ADDRESS_BYTES_MAX, VIRTUAL_NODES_MAX};
-use tercet_common::shards::SHARDS_MAX;
+use tercet_ring::ring::{ADDRESS_BYTES_MAX, VIRTUAL_NODES_MAX};
+use tercet_ring::shards::SHARDS_MAX;
 
 use crate::{address, units};
 

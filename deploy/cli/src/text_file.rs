@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use tercet_common::text;
+use tercet_settings::text;
 
 /// The size limit of a text file, in bytes. A larger file is assumed to have been named by mistake.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use flate2::read::MultiGzDecoder;
 use tercet_commands::rdb::file::FileError;
-use tercet_common::text;
+use tercet_settings::text;
 
 use crate::Input;
 use crate::aof::manifest;

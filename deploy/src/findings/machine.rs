@@ -6,7 +6,8 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
 use indicatif::HumanBytes;
-use tercet_common::{UnixMillis, text};
+use tercet_common::UnixMillis;
+use tercet_settings::text;
 use tercet_tls::Files;
 use x509_parser::pem::Pem;
 

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use prost::Message;
-use tercet_common::ring_register::RegisterState;
 use tercet_common::sync::HighWaterMark;
-use tercet_common::{Ballot, ClusterIdentity, Epoch, PartitionId, RingConfig, Term, UnixMillis, WorkerId};
+use tercet_common::{Ballot, Epoch, PartitionId, Term, UnixMillis, WorkerId};
 use tercet_proto::convert::register_from_record;
 use tercet_proto::v1;
+use tercet_ring::ring_register::RegisterState;
+use tercet_ring::{ClusterIdentity, RingConfig};
 use tercet_worker::store::{
     CommitOutcome, Examined, Loaded, PartitionChange, PartitionRecord, RingRegister, RowOutcome, Store,
     StoreError,

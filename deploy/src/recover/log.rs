@@ -8,10 +8,11 @@ mod earlier;
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
-use tercet_common::{Ballot, Content, Database, Key, RingConfig, Row, UnixMillis};
+use tercet_common::{Ballot, Content, Database, Key, Row, UnixMillis};
 use tercet_core::transactions::names::{Names, exit_marker};
 use tercet_core::transactions::record::{self, Head, Position, Record, Redo, Slot, Stored};
 use tercet_proto::v1;
+use tercet_ring::RingConfig;
 
 use super::disk::Disk;
 use super::doubtful::Dropped;

@@ -37,7 +37,8 @@ use tercet_cli::args::PlaceArgs;
 use tercet_cli::datadir::DataDir;
 use tercet_cli::output;
 use tercet_cli::text_file::read_text;
-use tercet_common::{ClusterIdentity, PARTITIONS, UnixMillis, WorkerId};
+use tercet_common::{PARTITIONS, UnixMillis, WorkerId};
+use tercet_ring::ClusterIdentity;
 use tercet_worker::store::{StoreError, examine, rebuild_records};
 
 use self::disk::Disk;

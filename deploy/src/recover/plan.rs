@@ -21,7 +21,8 @@ use std::sync::Arc;
 use anyhow::{Context, ensure};
 use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tercet_common::{PartitionId, RingConfig};
+use tercet_common::PartitionId;
+use tercet_ring::RingConfig;
 
 use super::disk::{Disk, Seal};
 use super::doubtful::Saved;

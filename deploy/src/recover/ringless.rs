@@ -9,10 +9,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::Context;
-use tercet_common::shards::SHARDS_MAX;
-use tercet_common::{Database, Epoch, Member, PARTITIONS, PartitionId, Partitions, REPLICAS, RingConfig};
+use tercet_common::{Database, Epoch, PARTITIONS, PartitionId};
 use tercet_coordinator::databases::numbering::Numbering;
 use tercet_core::transactions::names::Names;
+use tercet_ring::shards::SHARDS_MAX;
+use tercet_ring::{Member, Partitions, REPLICAS, RingConfig};
 
 use super::disk::Disk;
 use super::log::{self, Outline};

@@ -6,13 +6,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
-use tercet_common::quorum::majority;
-use tercet_common::ring_config::Active;
-use tercet_common::shards::Shard;
 use tercet_common::{
-    Ballot, ClusterIdentity, Content, Epoch, Incarnation, Key, Member, PartitionId, REPLICAS, RingConfig,
-    Row, Term, VectorClock, WorkerId,
+    Ballot, Content, Epoch, Incarnation, Key, PartitionId, Row, Term, VectorClock, WorkerId,
 };
+use tercet_ring::quorum::majority;
+use tercet_ring::ring_config::Active;
+use tercet_ring::shards::Shard;
+use tercet_ring::{ClusterIdentity, Member, REPLICAS, RingConfig};
 
 use super::disk::Disk;
 

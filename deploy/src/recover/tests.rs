@@ -12,16 +12,17 @@ use bytes::Bytes;
 use futures_util::future::select_all;
 use prost::Message;
 use tercet_common::pages::{MemorySource, Pager};
-use tercet_common::ring_config::Active;
 use tercet_common::sync::{HighWaterMark, PeerProgress};
 use tercet_common::value::{Field, Hash, Open};
 use tercet_common::{
-    Ballot, Body, BodyId, ClusterIdentity, Content, Database, Epoch, Incarnation, Key, Member, PartitionId,
-    Piece, RingConfig, Row, Term, UnixMillis, Value, VectorClock, WorkerId,
+    Ballot, Body, BodyId, Content, Database, Epoch, Incarnation, Key, PartitionId, Piece, Row, Term,
+    UnixMillis, Value, VectorClock, WorkerId,
 };
 use tercet_core::transactions::names::{Names, exit_marker, tag_of};
 use tercet_core::transactions::record::{self, Head, Record, Slot};
 use tercet_proto::v1::{self, redo_step::Action};
+use tercet_ring::ring_config::Active;
+use tercet_ring::{ClusterIdentity, Member, RingConfig};
 use tercet_worker::engine::Engine;
 use tercet_worker::store::{Examined, MemoryDisk, PartitionChange, PieceOf, Store};
 

@@ -101,8 +101,8 @@ fn relations(r: &mut Reader<'_>, c: &Config) {
 mod tests {
     use std::collections::BTreeMap;
 
-    use tercet_common::ring::MEMBERS_MAX;
     use tercet_config::parse::{redis_version, ring};
+    use tercet_ring::ring::MEMBERS_MAX;
 
     use super::super::tests::flags;
     use super::*;

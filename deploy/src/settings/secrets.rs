@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tercet_cli::text_file::read_text;
-use tercet_common::Secret;
+use tercet_settings::Secret;
 
 use super::Reader;
 

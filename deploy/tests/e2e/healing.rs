@@ -3,9 +3,9 @@
 
 use redis::AsyncCommands;
 use serde_json::Value;
-use tercet_common::symptom::Name;
 use tercet_coordinator::health::Condition;
 use tercet_coordinator::status::Role;
+use tercet_monitoring::symptom::Name;
 
 use crate::support::cluster::directory;
 use crate::support::http::{acknowledgement, value_and_source};

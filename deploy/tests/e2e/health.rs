@@ -1,6 +1,6 @@
 //! Half-dead parts on a real cluster: what clients get, and that every view of health names the same condition.
 
-use tercet_common::symptom::Name;
+use tercet_monitoring::symptom::Name;
 
 use crate::support::cluster::{FREE_PORTS, command, directory, wrapped};
 use crate::support::resp::Reply;

@@ -1,9 +1,9 @@
-//! A live cluster exports the metrics that `tercet_common::metrics` defines, all of it and nothing
+//! A live cluster exports the metrics that `tercet_monitoring::metrics` defines, all of it and nothing
 //! else.
 
 use std::collections::BTreeSet;
 
-use tercet_common::metrics::ALL;
+use tercet_monitoring::metrics::ALL;
 
 use crate::support::load::Load;
 use crate::support::{alone, eventually};
@@ -52,7 +52,7 @@ async fn a_live_cluster_exports_exactly_the_defined_metrics() {
     let defined: BTreeSet<String> = ALL.iter().map(|metric| metric.name.to_owned()).collect();
     let ours: BTreeSet<String> = seen.into_iter().filter(|name| name.starts_with("tercet_")).collect();
     let undefined: Vec<_> = ours.difference(&defined).collect();
-    assert!(undefined.is_empty(), "exported, but not defined in tercet_common::metrics: {undefined:?}");
+    assert!(undefined.is_empty(), "exported, but not defined in tercet_monitoring::metrics: {undefined:?}");
     let missing: Vec<_> = defined.difference(&ours).collect();
     assert!(missing.is_empty(), "defined, but exported by no part: {missing:?}");
 }

@@ -1,6 +1,6 @@
 //! A new user's way through a local cluster: its logs, its advice, the removal of a worker, and a forgetful restart.
 
-use tercet_common::symptom::Name;
+use tercet_monitoring::symptom::Name;
 
 use crate::support::cluster::{command, directory};
 use crate::support::resp::Reply;

@@ -9,9 +9,10 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tercet_common::shards::SHARDS_MAX;
-use tercet_common::{Partitions, UnixMillis};
+use tercet_common::UnixMillis;
 use tercet_core::transactions::names::Names;
+use tercet_ring::Partitions;
+use tercet_ring::shards::SHARDS_MAX;
 
 use crate::frame::{Link, hash};
 

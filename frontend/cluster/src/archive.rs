@@ -9,13 +9,14 @@ use futures_util::stream::FuturesUnordered;
 use tercet_archive::TrackId;
 use tercet_archive::shipper::{self, Answer, Settings, Shipper, Source, Tenure};
 use tercet_common::message::KNOWS_THIN_FRAMES;
-use tercet_common::status::ArchiveStatus;
-use tercet_common::{Content, Database, Databases, Key, ReplicaReply, ReplicaRequest, RingConfig, RowId};
+use tercet_common::{Content, Database, Databases, Key, ReplicaReply, ReplicaRequest, RowId};
 use tercet_config::Config;
 use tercet_coordinator::api::{Found, Op, OpError, ReadLevel, ReadOp};
 use tercet_coordinator::locking::ask;
 use tercet_core::transactions::record::Position;
 use tercet_core::transactions::tap::{Awaited, Taken};
+use tercet_monitoring::status::ArchiveStatus;
+use tercet_ring::RingConfig;
 use tercet_scheduler::{Scheduler, Step};
 
 use super::{Cluster, scan};

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tercet_common::RingConfig;
 use tercet_coordinator::Coordinator;
 use tercet_membership::MembershipHandle;
+use tercet_ring::RingConfig;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;

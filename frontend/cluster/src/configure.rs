@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use tercet_common::body::INLINE_BYTES_MAX;
-use tercet_common::{Member, RingConfig, time};
+use tercet_common::time;
 use tercet_core::{Core, FilterBudget, Tuning};
 use tercet_links::link::Link;
+use tercet_ring::{Member, RingConfig};
 
 use super::gather::Survey;
 use super::repair::RepairQueue;

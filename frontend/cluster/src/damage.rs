@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use tercet_commands::rdb;
-use tercet_common::metrics::DAMAGED_KEYS;
 use tercet_common::pages::SUSPECTS_MAX;
 use tercet_common::value::Open;
 use tercet_common::{Content, Database, Key, Row};
 use tercet_coordinator::api::{Coordinator, OpError};
 use tercet_coordinator::status::{DamagedKeys, describe_key};
 use tercet_coordinator::with_pages;
+use tercet_monitoring::metrics::DAMAGED_KEYS;
 use tercet_scheduler::Job;
 use tokio::time::sleep;
 

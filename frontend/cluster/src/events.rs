@@ -25,7 +25,7 @@ impl Cluster {
     /// meanwhile have had their turn: otherwise an overload here would look like dead workers.
     pub async fn run_timers(&self) {
         let mut due = Instant::now() + TICK;
-        let lateness = tercet_common::metrics::WAIT_SECONDS.histogram(&["thread"]);
+        let lateness = tercet_monitoring::metrics::WAIT_SECONDS.histogram(&["thread"]);
         loop {
             if due.elapsed() > HELD_UP {
                 tokio::time::sleep(TICK).await;

@@ -3,12 +3,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use tercet_common::breaker::BreakerState;
-use tercet_common::jobs::JobStatus;
-use tercet_common::quorum::majority;
-use tercet_common::ring_config::Assignment;
-use tercet_common::symptom::Symptom;
-use tercet_common::{Member, PARTITIONS, PartitionId, RingConfig};
+use tercet_common::{PARTITIONS, PartitionId};
 use tercet_coordinator::status::{
     Breaker, ClusterStatus, DamageStatus, NextFailure, PartitionStatus, Role, WorkerStatus,
 };
@@ -16,6 +11,12 @@ use tercet_core::WorkerIx;
 use tercet_core::transactions::names;
 use tercet_membership::beat::Identity;
 use tercet_membership::{Health, MembersView, Standing, WorkerView};
+use tercet_monitoring::jobs::JobStatus;
+use tercet_monitoring::symptom::Symptom;
+use tercet_retry::breaker::BreakerState;
+use tercet_ring::quorum::majority;
+use tercet_ring::ring_config::Assignment;
+use tercet_ring::{Member, RingConfig};
 
 use crate::roster::RingState;
 use crate::{Cluster, Formed};
@@ -91,7 +92,7 @@ pub(super) fn status(cluster: &Cluster) -> ClusterStatus {
         incarnation: format!("{:016x}", cluster.me.0),
         uptime_seconds: cluster.origin.elapsed().as_secs(),
         expired_keys: cluster.expired_keys(),
-        replicas: config.map_or(tercet_common::ring::REPLICAS, |config| config.replicas),
+        replicas: config.map_or(tercet_ring::ring::REPLICAS, |config| config.replicas),
         workers,
         partitions: survey.partitions,
         ring: ring_status,
@@ -328,8 +329,7 @@ mod tests {
     use super::*;
 
     fn config() -> RingConfig {
-        let member =
-            |n: usize| tercet_common::Member::named(WorkerId::new(&format!("w{n}")).unwrap(), 32, "");
+        let member = |n: usize| tercet_ring::Member::named(WorkerId::new(&format!("w{n}")).unwrap(), 32, "");
         RingConfig::new("c", Epoch(1), 3, (1..=4).map(member).collect()).unwrap()
     }
 

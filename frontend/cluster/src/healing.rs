@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tercet_common::{Epoch, Key, PartitionId, Partitions, RowId, WorkerId};
+use tercet_common::{Epoch, Key, PartitionId, RowId, WorkerId};
 use tercet_coordinator::engine::Settling;
 use tercet_coordinator::status::{HealingStatus, RingStatus};
 use tercet_coordinator::{DrainError, OpError};
@@ -21,6 +21,7 @@ use tercet_core::{CallKind, CallOutcome, Counts, Ended, WorkerIx};
 use tercet_healing::slowness::Slowness;
 use tercet_healing::throttle::Throttle;
 use tercet_healing::tombstones::Tombstones;
+use tercet_ring::Partitions;
 use tercet_scheduler::{Backlog, Job};
 use tokio::sync::{mpsc, oneshot};
 

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tercet_common::{PartitionId, WorkerIx};
-use tercet_hub::size_limit::ShortDisk;
+use tercet_maxmemory::size_limit::ShortDisk;
 use tercet_membership::MembersView;
 use tercet_membership::beat::Report;
 

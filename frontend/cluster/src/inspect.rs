@@ -7,13 +7,14 @@ use std::time::{Duration, Instant};
 use futures_util::future::BoxFuture;
 use tercet_common::sync::{Changes, SYNC_ENTRIES_MAX};
 use tercet_common::{
-    Ballot, Databases, Key, KeyHash, Member, PartitionId, Refusal, ReplicaReply, ReplicaRequest, RingConfig,
-    Row, SyncReply, SyncRequest,
+    Ballot, Databases, Key, KeyHash, PartitionId, Refusal, ReplicaReply, ReplicaRequest, Row, SyncReply,
+    SyncRequest,
 };
 use tercet_coordinator::OpError;
 use tercet_coordinator::inspect::{Inspect, KeyNames};
 use tercet_core::WorkerIx;
 use tercet_core::transactions::{self, LoggedKey, Selection};
+use tercet_ring::{Member, RingConfig};
 
 use super::Cluster;
 

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use metrics::{Counter, Gauge, Histogram};
 use parking_lot::RwLock;
-use tercet_common::{WorkerId, metrics as m};
+use tercet_common::WorkerId;
 use tercet_coordinator::api::OpError;
 use tercet_coordinator::status::PartitionStatus;
 use tercet_core::{CallKind, CallOutcome, Completion, Counts, Ended};
+use tercet_monitoring::metrics as m;
 
 const KINDS: [&str; 4] = ["read", "blind", "update", "flush"];
 const OUTCOMES: [&str; 6] = ["ok", "no_quorum", "uncertain", "busy", "unavailable", "refused"];

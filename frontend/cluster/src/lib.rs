@@ -39,7 +39,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard, RwLock};
-use tercet_common::{Incarnation, Key, Partitions};
+use tercet_common::{Incarnation, Key};
 use tercet_config::Config;
 use tercet_coordinator::databases::numbering::CurrentNumbering;
 use tercet_coordinator::status::ClusterStatus;
@@ -47,6 +47,7 @@ use tercet_core::Core;
 use tercet_core::transactions::names::Names;
 use tercet_hub::Hub;
 use tercet_membership::MembershipHandle;
+use tercet_ring::Partitions;
 use tokio::sync::Notify;
 
 use self::bodies::Bodies;

@@ -9,10 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tercet_common::{PARTITIONS, PartitionId, RingConfig, WorkerId};
+use tercet_common::{PARTITIONS, PartitionId, WorkerId};
 use tercet_core::{Group, WorkerIx};
 use tercet_healing::positions::Standing;
 use tercet_links::link::Link;
+use tercet_ring::RingConfig;
 
 use super::gather::Survey;
 use super::repair::RepairQueue;

@@ -15,10 +15,11 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use metrics::{Counter, Gauge};
 use parking_lot::{Mutex, RwLock};
-use tercet_common::{Ballot, Key, PartitionId, VectorClock, WorkerId, metrics as m};
+use tercet_common::{Ballot, Key, PartitionId, VectorClock, WorkerId};
 use tercet_coordinator::api::{Coordinator, OpError, ReadLevel};
 use tercet_core::{Missed, WorkerIx};
 use tercet_healing::positions::Standing;
+use tercet_monitoring::metrics as m;
 use tercet_scheduler::Job;
 
 use crate::Cluster;

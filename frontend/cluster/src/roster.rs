@@ -6,9 +6,10 @@
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
-use tercet_common::{PartitionId, RingConfig, WorkerId};
+use tercet_common::{PartitionId, WorkerId};
 use tercet_core::{Group, Replicas, WorkerIx};
 use tercet_links::link::Link;
+use tercet_ring::RingConfig;
 
 /// A member's index, identity and link.
 #[derive(Clone)]
@@ -101,7 +102,7 @@ pub(super) struct RingState {
 impl RingState {
     pub(super) fn group(&self, partition: PartitionId) -> Group {
         let row = self.config.assignment(partition);
-        let numbers = |set: &tercet_common::ring_config::Replicas| -> Replicas {
+        let numbers = |set: &tercet_ring::ring_config::Replicas| -> Replicas {
             set.iter().map(|member| self.workers[usize::from(*member)]).collect()
         };
         Group { epoch: row.epoch, replicas: numbers(&row.replicas), next: row.next.as_ref().map(numbers) }

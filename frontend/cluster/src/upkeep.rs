@@ -3,9 +3,9 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use tercet_common::metrics as m;
 use tercet_coordinator::KeyCount;
 use tercet_coordinator::status::ShardLoad;
+use tercet_monitoring::metrics as m;
 
 use super::Cluster;
 

@@ -11,13 +11,13 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use tercet_commands::EventClasses;
-pub use tercet_common::Secret;
 use tercet_common::WorkerId;
-pub use tercet_common::eviction::{EvictionOrder, EvictionPolicy};
 pub use tercet_common::memory::{Headroom, MemoryLimits};
-pub use tercet_common::pools::PoolSizes;
+pub use tercet_maxmemory::eviction::{EvictionOrder, EvictionPolicy};
+pub use tercet_settings::Secret;
 use tercet_settings::address::{self, listen};
 use tercet_settings::parse::*;
+pub use tercet_settings::pools::PoolSizes;
 use tercet_settings::security::*;
 use tercet_settings::units::{bytes, duration};
 use tercet_settings::{Setting, settings};

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tercet_commands::EventClasses;
-use tercet_common::ring::{MEMBERS_MAX, REPLICAS};
 use tercet_common::{Database, WorkerId};
+use tercet_ring::ring::{MEMBERS_MAX, REPLICAS};
 use tercet_settings::parse::{list, name, virtual_nodes};
 use tercet_settings::{Invalid, units};
 

@@ -1,8 +1,8 @@
 //! Writes of one key that take no lock. They are decided inside the engine, and call the commit hook from there.
 
+use tercet_changes::is_followed;
 use tercet_common::{Key, Row, UnixMillis};
 use tercet_hub::Announcement;
-use tercet_hub::changes::is_followed;
 
 use super::api::{Change, Coordinator, Op, OpError, Update, WriteOp, Written};
 use super::commit_hook::{CommitHook, Effect};

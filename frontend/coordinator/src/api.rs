@@ -13,7 +13,6 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 pub use tercet_common::RowId;
 use tercet_common::memory::Headroom;
-use tercet_common::pools::PoolSizes;
 use tercet_common::{
     Content, DataType, Database, Databases, Key, KeyFilter, ListedKey, PartitionId, Row, UnixMillis,
 };
@@ -22,6 +21,7 @@ pub use tercet_core::op::{
     Busy, Change, Found, Loading, Op, OpError, ReadLevel, ReadOp, Update, WriteOp, Written,
 };
 use tercet_hub::{Caller, Hub};
+use tercet_settings::pools::PoolSizes;
 
 use super::announced::ValueDetail;
 use super::engine::{Engine, ExpiryTimes, Fence};
@@ -128,7 +128,7 @@ pub enum DrainError {
     )]
     Unvetted(String),
     #[error("the other workers have no room for its share: {0}. Enlarge the disks or add a worker first")]
-    NoRoom(tercet_common::ring_change::Shortfall),
+    NoRoom(tercet_ring::ring_change::Shortfall),
     /// The workers decided no configuration, for the given reason. The caller may ask again.
     #[error("the workers did not decide it in time: {0}")]
     Undecided(String),

@@ -5,9 +5,9 @@
 //! end        open snapshots, the change queue, client-side caches, subscribers
 //! ```
 
+use tercet_changes::{Change, ChangeStep, Recorded};
 use tercet_common::{Content, Key, Row, UnixMillis};
 use tercet_hub::Announcement;
-use tercet_hub::changes::{Change, ChangeStep, Recorded};
 
 use crate::snapshot::{Inclusion, Ticket};
 use crate::{CommitError, Coordinator};

@@ -7,8 +7,9 @@ use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tercet_common::cache::{Cache, Footprint};
 use tercet_common::sync::Changes;
-use tercet_common::{Key, KeyHash, Member, PartitionId, RingConfig, Row, WorkerId};
+use tercet_common::{Key, KeyHash, PartitionId, Row, WorkerId};
 use tercet_core::transactions::LoggedKey;
+use tercet_ring::{Member, RingConfig};
 
 use crate::OpError;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use tercet_common::jobs::{self, JobStatus};
-use tercet_common::metrics as m;
+use tercet_monitoring::jobs::{self, JobStatus};
+use tercet_monitoring::metrics as m;
 use tercet_scheduler::{Job, JobState, Scheduler};
 
 /// The headings of the [`cells`].

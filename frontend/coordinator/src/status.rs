@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use tercet_changes::IndexStatus;
 use tercet_common::WorkerId;
-use tercet_common::jobs::JobStatus;
 use tercet_common::key::SLOTS;
-pub use tercet_common::status::{ArchiveStatus, Health, RefusedWorker};
-use tercet_common::symptom::Symptom;
-use tercet_hub::changes::IndexStatus;
+use tercet_monitoring::jobs::JobStatus;
+pub use tercet_monitoring::status::{ArchiveStatus, Health, RefusedWorker};
+use tercet_monitoring::symptom::Symptom;
 
 use crate::health::Condition;
 use crate::replication::ReplicationStatus;

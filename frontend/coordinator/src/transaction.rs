@@ -15,11 +15,11 @@ use std::task::{Context, Poll};
 use futures_util::future::{BoxFuture, Either, ready};
 use hashbrown::{DefaultHashBuilder, HashSet, HashTable};
 use smallvec::SmallVec;
+use tercet_changes::is_followed;
 use tercet_commands::Notice;
 use tercet_common::{Key, Row, UnixMillis};
 pub use tercet_core::op::{CommitError, Need, Versions};
 pub use tercet_core::transactions::{Committed, KeyChange, Order};
-use tercet_hub::changes::is_followed;
 use tercet_hub::{Hub, Unblocked};
 use tercet_proto::trace;
 use tokio::sync::oneshot;
@@ -419,7 +419,7 @@ pub enum Intent {
     /// The transaction neither changes its keys nor asks for more. They may not be locked at all.
     Read,
     /// The transaction only reads, and takes no locks for the sake of search indexes, because the caller corrects
-    /// what it reads by an [undo log](tercet_hub::changes::UndoLog).
+    /// what it reads by an [undo log](tercet_changes::UndoLog).
     Peek,
     Write,
     /// The transaction may write, and is Tercet's own work. A read-only cluster takes its changes, and a follower

@@ -2,8 +2,8 @@
 
 use smallvec::SmallVec;
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::quorum::{QuorumTracker, majority};
 use tercet_common::{Epoch, PartitionId};
+use tercet_ring::quorum::{QuorumTracker, majority};
 
 use super::{Core, WorkerIx};
 use crate::op::OpError;

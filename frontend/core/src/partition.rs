@@ -11,10 +11,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::quorum::QuorumTracker;
 use tercet_common::{
     Ballot, Incarnation, PartitionId, Promise, Refusal, ReplicaReply, ReplicaRequest, Term, VectorClock,
 };
+use tercet_ring::quorum::QuorumTracker;
 
 use self::flush::Flush;
 use super::arena::Id;

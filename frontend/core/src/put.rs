@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::quorum::QuorumTracker;
 use tercet_common::{
     Ballot, Content, Key, PartitionId, Refusal, ReplicaReply, ReplicaRequest, Row, VectorClock,
 };
+use tercet_ring::quorum::QuorumTracker;
 
 use super::arena::Id;
 use super::collection_cache::is_collection;

@@ -1,11 +1,11 @@
 //! Encodes transactions for one kind of follower. It may need pages, but is otherwise pure.
 
 use bytes::Bytes;
+use tercet_changes::ChangeStep;
 use tercet_common::value::Damaged;
 use tercet_common::{Content, Database, Databases, Key};
 use tercet_core::transactions::names;
 use tercet_effects::{FollowerFeatures, Omission, push_command, push_edit, push_expiry, push_whole};
-use tercet_hub::changes::ChangeStep;
 use tercet_runner::rows::entry_of;
 
 use crate::backlog::Moment;

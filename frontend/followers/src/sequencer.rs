@@ -5,9 +5,9 @@
 
 use std::collections::BTreeSet;
 
+use tercet_changes::{ChangeStep, Cut, Event, WriteOutcome};
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, Key};
-use tercet_hub::changes::{ChangeStep, Cut, Event, WriteOutcome};
 
 #[derive(Default)]
 pub(crate) struct Sequencer {

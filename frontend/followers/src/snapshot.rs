@@ -5,12 +5,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tercet_changes::{ChangeStep, Event};
 use tercet_commands::rdb::restore_functions;
 use tercet_common::{Content, UnixMillis};
 use tercet_config::Config;
 use tercet_coordinator::{Coordinator, OpError};
 use tercet_core::transactions::names;
-use tercet_hub::changes::{ChangeStep, Event};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 

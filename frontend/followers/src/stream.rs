@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use tercet_changes::{ChangeStep, Event, Excerpt, Filter, Reader};
 use tercet_common::{Content, Key, UnixMillis, pages};
 use tercet_coordinator::databases::role::Role;
 use tercet_coordinator::replication::replication_id;
@@ -14,7 +15,6 @@ use tercet_coordinator::status::describe_key;
 use tercet_coordinator::transaction::Intent;
 use tercet_coordinator::{Change, CommitError, Coordinator, Need, OpError, with_pages};
 use tercet_core::transactions::names;
-use tercet_hub::changes::{ChangeStep, Event, Excerpt, Filter, Reader};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 

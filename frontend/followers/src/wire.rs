@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use prost::Message;
+use tercet_changes::{ChangeStep, is_followed};
 use tercet_commands::Entry;
 use tercet_common::{Content, DataType, Database, Databases, Key, UnixMillis};
-use tercet_hub::changes::{ChangeStep, is_followed};
 use tercet_proto::frontends::follower_step::Action;
 use tercet_proto::frontends::{FollowerMoment, FollowerStep};
 

@@ -27,10 +27,10 @@ use std::collections::BTreeSet;
 use futures_util::future::join_all;
 use smallvec::SmallVec;
 use tercet_common::message::Refusal;
-use tercet_common::quorum::majority;
 use tercet_common::sync::{DigestEntry, PartitionState, Summary};
 use tercet_common::{Ballot, Key, KeyHash, Row, SyncReply, SyncRequest};
 use tercet_core::WorkerIx;
+use tercet_ring::quorum::majority;
 
 use super::stretch::{START, Stretch, across};
 use super::{

@@ -29,10 +29,10 @@ use std::collections::BTreeSet;
 
 use tercet_common::damage::Tally;
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::quorum::majority;
 use tercet_common::sync::{DigestEntry, PartitionState, SYNC_ENTRIES_MAX, SyncReply};
 use tercet_common::{Ballot, Epoch, Key, KeyHash, PartitionId, Row, SyncRequest};
 use tercet_core::WorkerIx;
+use tercet_ring::quorum::majority;
 
 use super::stretch::{START, Stretch};
 use super::{HealError, Part, Peers, Scope, fetch, look, order, verify};

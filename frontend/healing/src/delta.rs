@@ -24,8 +24,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tercet_common::sync::{Changes, PeerProgress, Position, SYNC_ENTRIES_MAX};
-use tercet_common::{KeyHash, PartitionId, Partitions, SyncReply, SyncRequest};
+use tercet_common::{KeyHash, PartitionId, SyncReply, SyncRequest};
 use tercet_core::WorkerIx;
+use tercet_ring::Partitions;
 
 use super::compare::{Compared, compare, compare_flush, compare_keys};
 use super::{HealError, Peers, Stable, order};

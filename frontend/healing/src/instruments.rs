@@ -2,7 +2,7 @@
 //! comparisons, delta syncs and collections of tombstones.
 
 use metrics::{Counter, Gauge};
-use tercet_common::metrics as m;
+use tercet_monitoring::metrics as m;
 
 use super::collect::Collected;
 use super::compare::Compared;

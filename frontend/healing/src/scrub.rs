@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_channel::oneshot;
 use tercet_common::damage::Condition;
-use tercet_common::quorum::majority;
 use tercet_common::sync::{DigestEntry, Mending};
 use tercet_common::{Checksum, KeyHash, Promise, Refusal, SyncRequest, WorkerIx};
+use tercet_ring::quorum::majority;
 
 use super::compare::{Compared, differs, settle, settle_flush};
 use super::in_doubt::{Owner, prepare_all};

@@ -10,7 +10,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use tercet_common::{KeyHash, PartitionId, Partitions, RowId};
+use tercet_common::{KeyHash, PartitionId, RowId};
+use tercet_ring::Partitions;
 
 /// The mean number of tombstones that wait in a partition under steady deletions. The fullest has twice as many.
 /// More would make a batch cheaper, but tombstones that wait for long reach the workers' tables, which costs more. The

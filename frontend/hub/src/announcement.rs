@@ -8,9 +8,9 @@ use smallvec::SmallVec;
 use tercet_commands::{Event, Notice, Server};
 use tercet_common::{Content, Key, Row, UnixMillis};
 
-use super::inbox::Push;
-use super::size_limit::size_of_key;
-use super::{Caller, Hub};
+use crate::{Caller, Hub};
+use tercet_maxmemory::size_limit::size_of_key;
+use tercet_messaging::inbox::Push;
 
 /// The command of a blocked client that has run as part of a write.
 pub struct Unblocked {
@@ -90,7 +90,7 @@ impl Announcement {
         }
         self.growth += size_of_key(key, after) - before.map_or(0, |row| size_of_key(key, &row.content));
         let usage = self.hub.usage_table();
-        if usage.ignores_reads.load(Ordering::Relaxed) && after.data_type().is_some() {
+        if usage.ignores_reads() && after.data_type().is_some() {
             usage.touch(key, UnixMillis::now());
         }
     }

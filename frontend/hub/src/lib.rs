@@ -1,35 +1,18 @@
-//! The in-memory state that all clients of a frontend share, and that commands and writes report to. Its first job
-//! is to deliver what clients are told without asking: Pub/Sub messages, keyspace events, invalidations of
-//! client-side caches, and the lines of MONITOR.
+//! Reports each command and each write to the parts of a frontend that observe them.
 //!
 //! ```text
-//! command ─▶ notices ─▶ Announcement ─ write has ended ─┬─▶ channels ─┐
-//!                                                       └─▶ tracking ─┼─▶ Inbox ─▶ connection
-//! started command ────────────────────────────────────────▶ monitors ─┘
+//! write executes ─▶ watches, change queue
+//!        └─▶ Announcement ─ write has ended ─▶ channels, tracking, size of the data, expiring fields
 //! ```
 //!
-//! All of it lives in the memory of one frontend. A sender never waits for a receiver: it appends
-//! to the receiver's bounded [`Inbox`]. See `docs/messaging.md` for the guarantees.
-//!
-//! The hub also holds other state that follows the writes: the estimate of the data's size for `maxmemory`
-//! ([`size_limit`]), the usage counts and idle times by which eviction chooses keys ([`usage`]), the change queue
-//! for search indexes and followers ([`changes`]), the keys under WATCH ([`watches`]), and the schedule of expiring
-//! hash fields ([`ending`]).
+//! A [`Hub`] holds one of each observer, and is the [`Server`] that commands see. The larger observers have crates of
+//! their own: [`tercet_messaging`], [`tercet_changes`] and [`tercet_maxmemory`].
 
-pub mod activity;
 mod announcement;
-pub mod changes;
-pub mod channels;
 pub mod field_expiry;
-pub mod inbox;
-pub mod monitors;
 pub mod offset;
-pub mod outboxes;
 mod raw;
-pub mod size_limit;
 mod tentative;
-pub mod tracking;
-pub mod usage;
 pub mod watches;
 
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
@@ -38,27 +21,26 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tercet_commands::{Call, EncodingLimits, Event, EventClasses, Lookup, Message, Notice, Server, Usage};
-use tercet_common::eviction::EvictionOrder;
 use tercet_common::memory::MemoryLimits;
 use tercet_common::message::KNOWS_BLOOM_FILTERS;
-use tercet_common::symptom::BackgroundWork;
 use tercet_common::{Key, UnixMillis};
+use tercet_monitoring::symptom::BackgroundWork;
 use tercet_scheduler::Scheduler;
 
 pub use self::announcement::{Announcement, Unblocked};
-use self::changes::Changes;
-use self::channels::Channels;
 use self::field_expiry::FieldExpirySchedule;
-use self::inbox::{Inbox, InboxLimits};
-use self::monitors::Monitors;
 use self::offset::ReplicationOffset;
-use self::outboxes::Outboxes;
 use self::raw::RawStrings;
-use self::size_limit::{Settings, SizeLimit};
 pub use self::tentative::TentativeHub;
-use self::tracking::Tracking;
-use self::usage::UsageTable;
 use self::watches::Watches;
+use tercet_changes::Changes;
+use tercet_maxmemory::size_limit::{Settings, SizeLimit};
+use tercet_maxmemory::usage::UsageTable;
+use tercet_messaging::channels::Channels;
+use tercet_messaging::inbox::{Inbox, InboxLimits};
+use tercet_messaging::monitors::Monitors;
+use tercet_messaging::outboxes::Outboxes;
+use tercet_messaging::tracking::Tracking;
 
 /// A handle to the frontend's hub. Cheap to clone.
 #[derive(Clone, Default)]
@@ -175,12 +157,7 @@ impl Hub {
 
     /// Changes `maxmemory` or its policy.
     pub fn change_size_limit(&self, change: impl FnOnce(&mut Settings)) {
-        let Settings { bytes_max, policy, .. } = self.shared.size_limit.change(change);
-        let UsageTable { counts_frequency, ignores_reads, .. } = &self.shared.usage;
-        counts_frequency.store(policy.order() == Some(EvictionOrder::LeastFrequentlyUsed), Ordering::Relaxed);
-        // Writes are reported only while there is a limit.
-        let is_by_writes = policy.order() == Some(EvictionOrder::LeastRecentlyModified) && bytes_max > 0;
-        ignores_reads.store(is_by_writes, Ordering::Relaxed);
+        self.shared.usage.follow(&self.shared.size_limit.change(change));
     }
 
     /// Records an access that is no command, such as a GET over REST.
@@ -191,7 +168,7 @@ impl Hub {
     /// Whether this kind of lookup by the caller counts as a use of the key, for its idle time and frequency.
     fn is_access(&self, lookup: Lookup) -> bool {
         (lookup == Lookup::Touch || lookup == Lookup::Normal && !self.caller.no_touch)
-            && !self.shared.usage.ignores_reads.load(Ordering::Relaxed)
+            && !self.shared.usage.ignores_reads()
     }
 
     pub fn field_expiry_schedule(&self) -> &FieldExpirySchedule {

@@ -10,7 +10,7 @@ use tercet_commands::{Call, EncodingLimits, EventClasses, Lookup, Message, Serve
 use tercet_common::{Key, UnixMillis};
 
 use crate::Hub;
-use crate::usage::FIRST_FREQUENCY;
+use tercet_maxmemory::usage::FIRST_FREQUENCY;
 
 /// A view of the hub for one run of a script. It collects the run's accesses to keys, and passes them on only
 /// if the run is committed.

@@ -6,10 +6,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
-use tercet_common::{Ballot, Key, Partitions};
+use tercet_common::{Ballot, Key};
 use tercet_core::op::is_provisional;
+use tercet_ring::Partitions;
 
-use super::Hub;
+use crate::Hub;
 
 /// The keys that clients WATCH, each with a count of its writes.
 #[derive(Default)]

@@ -1,7 +1,7 @@
 //! Reports one search index's state and size to the gauges that sum up all indexes.
 
-use tercet_common::metrics::{SEARCH_BYTES, SEARCH_DOCUMENTS, SEARCH_INDEXES, Share};
-use tercet_hub::changes::IndexStatus;
+use tercet_changes::IndexStatus;
+use tercet_monitoring::metrics::{SEARCH_BYTES, SEARCH_DOCUMENTS, SEARCH_INDEXES, Share};
 
 pub(crate) struct Gauges {
     ready: Share,

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use parking_lot::Mutex;
-use tercet_common::metrics::SEARCH_LIMIT_BYTES;
+use tercet_monitoring::metrics::SEARCH_LIMIT_BYTES;
 use tercet_search::{Document, Index};
 
 /// The error for a write that would add to a search index while the indexes exceed their memory limit.

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hashbrown::HashMap;
+use tercet_changes::UndoLog;
 use tercet_commands::CommandError;
 use tercet_common::{Content, Database, Key, UnixMillis, pages};
 use tercet_coordinator::transaction::Intent;
 use tercet_coordinator::{Coordinator, Need, OpError};
-use tercet_hub::changes::UndoLog;
 use tercet_runner::Failure;
 use tercet_search::{Answer, Found, Query, errors};
 use tokio::sync::SemaphorePermit;

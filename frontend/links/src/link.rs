@@ -19,21 +19,22 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use metrics::{Gauge, Histogram};
 use parking_lot::Mutex;
-use tercet_common::backoff::BackoffPolicy;
-use tercet_common::breaker::{Breaker, BreakerConfig, BreakerState, FailureKind};
-use tercet_common::symptom::WithCauses;
 use tercet_common::sync::HighWaterMark;
 use tercet_common::{
-    ClusterIdentity, Database, Epoch, Key, Refusal, ReplicaReply, ReplicaRequest, UnixMillis, WorkerId,
-    WorkerIx, metrics as m, time,
+    Database, Epoch, Key, Refusal, ReplicaReply, ReplicaRequest, UnixMillis, WorkerId, WorkerIx, time,
 };
 use tercet_config::Secret;
 use tercet_core::Priority;
+use tercet_monitoring::metrics as m;
+use tercet_monitoring::symptom::WithCauses;
 use tercet_proto::echo;
 use tercet_proto::trace::{Span, Table};
 use tercet_proto::v1::replica_client::ReplicaClient;
 use tercet_proto::v1::{self, RequestBatch};
 use tercet_proto::{MESSAGE_BYTES_MAX, convert, life};
+use tercet_retry::backoff::BackoffPolicy;
+use tercet_retry::breaker::{Breaker, BreakerConfig, BreakerState, FailureKind};
+use tercet_ring::ClusterIdentity;
 use tercet_scheduler::Scheduler;
 use tercet_tls::{Tls, grpc};
 use tokio::sync::{Notify, watch};

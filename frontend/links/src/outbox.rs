@@ -12,7 +12,8 @@ use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, Stream};
 use metrics::Histogram;
 use parking_lot::{Mutex, MutexGuard};
-use tercet_common::{ReplicaRequest, metrics as m};
+use tercet_common::ReplicaRequest;
+use tercet_monitoring::metrics as m;
 use tokio::time::Sleep;
 
 use super::lane::{Batch, Due, Full, SendQueue};

@@ -7,15 +7,16 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use http::uri::Authority;
-use tercet_common::jobs::JobStatus;
 use tercet_common::message::KNOWS_IDENTITY;
 use tercet_common::release::{self, TooOld};
-use tercet_common::ring::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, VIRTUAL_NODES_MAX};
-use tercet_common::ring_change::Space;
-use tercet_common::symptom::Symptom;
 use tercet_common::worker_id::InvalidWorkerId;
-use tercet_common::{Epoch, PARTITIONS, PartitionId, RingConfig, WorkerId};
+use tercet_common::{Epoch, PARTITIONS, PartitionId, WorkerId};
+use tercet_monitoring::jobs::JobStatus;
+use tercet_monitoring::symptom::Symptom;
 use tercet_proto::{jobs, symptom, v1};
+use tercet_ring::RingConfig;
+use tercet_ring::ring::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, VIRTUAL_NODES_MAX};
+use tercet_ring::ring_change::Space;
 
 /// The maximum length of a worker's uuid or version string in a heartbeat, in bytes.
 pub const TEXT_BYTES_MAX: usize = 64;
@@ -288,7 +289,7 @@ fn can_be_dialled(address: &str) -> bool {
 /// Describes a configuration for the log: `w1, w2 (zone b), w3 (256 virtual nodes)`.
 pub(super) fn described(config: &RingConfig) -> String {
     let usual = tercet_config::Config::VIRTUAL_NODES;
-    let member = |m: &tercet_common::Member| {
+    let member = |m: &tercet_ring::Member| {
         let mut text = m.id.to_string();
         if m.virtual_nodes != usual {
             text += &format!(" ({} virtual nodes)", m.virtual_nodes);

@@ -8,10 +8,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tercet_common::quorum::majority;
 use tercet_common::sync::HighWaterMark;
 use tercet_common::time::SKEW_MAX_MS;
-use tercet_common::{Member, RingConfig, UnixMillis, WorkerId};
+use tercet_common::{UnixMillis, WorkerId};
+use tercet_ring::quorum::majority;
+use tercet_ring::{Member, RingConfig};
 
 /// The smallest change of the median, in milliseconds, that moves the reference time. With smaller steps the reference
 /// would go back and forth with the network's delay.

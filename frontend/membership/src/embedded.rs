@@ -10,10 +10,12 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use tercet_common::backoff::BackoffPolicy;
+use tercet_common::Epoch;
 use tercet_common::sync::HighWaterMark;
 use tercet_common::time::{self, Reference};
-use tercet_common::{Epoch, RingConfig, metrics};
+use tercet_monitoring::metrics;
+use tercet_retry::backoff::BackoffPolicy;
+use tercet_ring::RingConfig;
 use tokio::sync::{Notify, watch};
 use tokio::time::MissedTickBehavior;
 use tonic::{Code, Status};
@@ -119,7 +121,7 @@ impl Embedded {
         match decided {
             Some(decided) if decided == next => Ok(()),
             decided => {
-                let current = tercet_common::ring_register::number(decided.as_ref());
+                let current = tercet_ring::ring_register::number(decided.as_ref());
                 Err(MembershipError::Stale { expected, current })
             }
         }

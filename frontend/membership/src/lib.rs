@@ -9,7 +9,7 @@
 //! ```
 //!
 //! `members`, `ring_manager`, `witnesses`, `beat`, `clocks`, `sightings` and the proposer
-//! (`tercet_common::ring_proposer`) are pure, and the simulation (`testing/sim`) runs them
+//! (`tercet_ring::ring_proposer`) are pure, and the simulation (`testing/sim`) runs them
 //! unchanged. Configuration number 1 comes from the frontend's settings. From then on the workers'
 //! copy is authoritative. The frontend stores nothing: after a restart it asks each worker once.
 //!
@@ -48,15 +48,16 @@ use members::Members;
 pub use members::{Health, MembersView, Seen, Standing, WorkerView};
 use service::ControllerService;
 use shared::Shared;
-use tercet_common::backoff::BackoffPolicy;
-use tercet_common::detector::{DetectorConfig, DetectorError};
-use tercet_common::status::RefusedWorker;
 use tercet_common::sync::HighWaterMark;
-use tercet_common::{ClusterIdentity, Epoch, Incarnation, Member, REPLICAS, RingConfig, RingError, WorkerId};
+use tercet_common::{Epoch, Incarnation, WorkerId};
 use tercet_config::Config;
+use tercet_monitoring::status::RefusedWorker;
 use tercet_os::fail_stop::{self, vital};
 use tercet_os::net::TcpListener;
 use tercet_proto::v1::controller_server::ControllerServer;
+use tercet_retry::backoff::BackoffPolicy;
+use tercet_ring::detector::{DetectorConfig, DetectorError};
+use tercet_ring::{ClusterIdentity, Member, REPLICAS, RingConfig, RingError};
 use tercet_tls::{Tls, grpc};
 use tokio::sync::watch;
 use tokio_util::task::TaskTracker;

@@ -15,13 +15,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tercet_common::detector::{Detector, DetectorConfig, Transition, Verdict};
-use tercet_common::jobs::JobStatus;
-use tercet_common::ring_proposer::Voter;
-pub use tercet_common::status::Health;
-use tercet_common::symptom::Symptom;
 use tercet_common::sync::HighWaterMark;
-use tercet_common::{Epoch, Member, PartitionId, RingConfig, UnixMillis, WorkerId};
+use tercet_common::{Epoch, PartitionId, UnixMillis, WorkerId};
+use tercet_monitoring::jobs::JobStatus;
+pub use tercet_monitoring::status::Health;
+use tercet_monitoring::symptom::Symptom;
+use tercet_ring::detector::{Detector, DetectorConfig, Transition, Verdict};
+use tercet_ring::ring_proposer::Voter;
+use tercet_ring::{Member, RingConfig};
 
 pub(crate) use self::rivals::ANSWER_TIMEOUT;
 use self::rivals::{Challenge, Refusal};

@@ -5,13 +5,14 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tercet_common::ring_register::{Ask, RegisterState};
+use tercet_common::UnixMillis;
 use tercet_common::sync::{HighWaterMark, PeerProgress};
-use tercet_common::{ClusterIdentity, UnixMillis};
 use tercet_config::Secret;
 use tercet_proto::convert::{WireError, ask_to_wire};
 use tercet_proto::v1::replica_client::ReplicaClient;
 use tercet_proto::{life, v1};
+use tercet_ring::ClusterIdentity;
+use tercet_ring::ring_register::{Ask, RegisterState};
 use tercet_tls::{Tls, grpc};
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
@@ -21,7 +22,7 @@ use super::clocks::Reading;
 use super::members::Registered;
 
 /// The maximum size of a worker's reply to a membership call, in bytes. It must fit two ring configurations, each with
-/// [`tercet_common::ring::MEMBERS_MAX`] members of up to 200 bytes, and 1024 rows of up to 50.
+/// [`tercet_ring::ring::MEMBERS_MAX`] members of up to 200 bytes, and 1024 rows of up to 50.
 const ANSWER_BYTES_MAX: usize = 512 * 1024;
 
 /// The gRPC client for membership calls to workers, with one cached connection for each address.

@@ -8,10 +8,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tercet_common::ring_config::Active;
-use tercet_common::shards::plan::{Host, Offer, PlacementAction, Stage, plan, stage_of};
-use tercet_common::shards::{Shard, Tenure};
-use tercet_common::{Database, Epoch, Incarnation, Partitions, RingConfig};
+use tercet_common::{Database, Epoch, Incarnation};
+use tercet_ring::ring_config::Active;
+use tercet_ring::shards::plan::{Host, Offer, PlacementAction, Stage, plan, stage_of};
+use tercet_ring::shards::{Shard, Tenure};
+use tercet_ring::{Partitions, RingConfig};
 
 /// How long the shards' transaction logs may take to close before a resharding is given up. Clients wait during that
 /// time.

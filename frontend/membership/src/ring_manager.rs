@@ -28,12 +28,13 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tercet_common::backoff::{Backoff, BackoffPolicy};
-use tercet_common::quorum::majority;
-use tercet_common::ring_proposer::{Progress, Proposer, StaleProposal, Voter};
-use tercet_common::ring_register::{self, Ask, RegisterState};
 use tercet_common::sync::HighWaterMark;
-use tercet_common::{Epoch, Incarnation, Member, RingConfig, WorkerId};
+use tercet_common::{Epoch, Incarnation, WorkerId};
+use tercet_retry::backoff::{Backoff, BackoffPolicy};
+use tercet_ring::quorum::majority;
+use tercet_ring::ring_proposer::{Progress, Proposer, StaleProposal, Voter};
+use tercet_ring::ring_register::{self, Ask, RegisterState};
+use tercet_ring::{Member, RingConfig};
 
 pub use self::vetting::Foreign;
 use self::vetting::Vetting;

@@ -7,8 +7,9 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tercet_common::{Epoch, Incarnation, RingConfig, UnixMillis, time};
+use tercet_common::{Epoch, Incarnation, UnixMillis, time};
 use tercet_config::{Config, Secret};
+use tercet_ring::RingConfig;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

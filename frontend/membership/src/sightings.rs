@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tercet_common::WorkerId;
-use tercet_common::detector::Verdict;
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::ring_change::Sighting;
+use tercet_ring::detector::Verdict;
+use tercet_ring::ring_change::Sighting;
 
 use super::Health;
 use super::members::{MembersView, Seen, Standing, WorkerView};
@@ -16,7 +16,7 @@ use super::members::{MembersView, Seen, Standing, WorkerView};
 const UNVETTED_UUID: &str = "unvetted";
 
 /// Returns what the ring may record about a worker outside it that an operator drains, or `None` if it may record
-/// nothing yet. See [`tercet_common::ring_change::retire`].
+/// nothing yet. See [`tercet_ring::ring_change::retire`].
 ///
 /// Such a worker is unreachable until it is vetted, and may belong to another cluster until then. Its uuid must stay out
 /// of the ring, because a shared uuid would make that cluster's configurations without an identity pass for this one's.
@@ -98,9 +98,10 @@ impl Sightings {
 mod tests {
     use std::sync::Arc;
 
-    use tercet_common::detector::DetectorConfig;
-    use tercet_common::ring_change::{ChangeKind, Decision, Situation, plan, retire};
-    use tercet_common::{Epoch, Member, REPLICAS, RingConfig, UnixMillis};
+    use tercet_common::{Epoch, UnixMillis};
+    use tercet_ring::detector::DetectorConfig;
+    use tercet_ring::ring_change::{ChangeKind, Decision, Situation, plan, retire};
+    use tercet_ring::{Member, REPLICAS, RingConfig};
 
     use super::*;
     use crate::beat::Beat;

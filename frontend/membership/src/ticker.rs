@@ -4,8 +4,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use metrics::Gauge;
-use tercet_common::detector::{Transition, Verdict};
-use tercet_common::{WorkerId, metrics as m};
+use tercet_common::WorkerId;
+use tercet_monitoring::metrics as m;
+use tercet_ring::detector::{Transition, Verdict};
 use tokio::time::MissedTickBehavior;
 
 use super::Health;

@@ -36,10 +36,11 @@
 use std::collections::BTreeMap;
 
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::quorum::majority;
-use tercet_common::ring_proposer::Voter;
 use tercet_common::sync::HighWaterMark;
-use tercet_common::{Epoch, Member, RingConfig, WorkerId};
+use tercet_common::{Epoch, WorkerId};
+use tercet_ring::quorum::majority;
+use tercet_ring::ring_proposer::Voter;
+use tercet_ring::{Member, RingConfig};
 
 /// The judgement on whether a worker still has all the data that it has acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
@@ -309,8 +310,8 @@ impl Witnesses {
 
 #[cfg(test)]
 mod tests {
-    use tercet_common::REPLICAS;
     use tercet_common::mutants::fails_without;
+    use tercet_ring::REPLICAS;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 
 use bytes::BytesMut;
 use tercet_commands::Reply;
-use tercet_hub::inbox::{Inbox, Push};
+use tercet_messaging::inbox::{Inbox, Push};
 use tercet_session::encode::{encode, encode_push_of_strings, message_words};
 use tercet_session::{Session, Version};
 

@@ -8,9 +8,9 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use tercet_common::metrics;
 use tercet_config::Config;
 use tercet_coordinator::Coordinator;
+use tercet_monitoring::metrics;
 use tercet_os::net::TcpListener;
 use tercet_session::access::PROTECTED;
 use tercet_session::clients::{KEEPALIVE, Peer};

@@ -6,7 +6,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use tercet_common::metrics;
+use tercet_monitoring::metrics;
 use tercet_session::clients::Peer;
 use tokio::net::{UnixSocket, UnixStream};
 

@@ -11,8 +11,9 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::request::Parts;
 use http_body_util::BodyExt;
-use tercet_common::{Database, PartitionId, Partitions};
+use tercet_common::{Database, PartitionId};
 use tercet_coordinator::OpError;
+use tercet_ring::Partitions;
 use tercet_session::budget::Reserved;
 
 use super::api::{self, Forwarded};

@@ -3,11 +3,11 @@
 use std::sync::LazyLock;
 
 use metrics_exporter_prometheus::formatting::sanitize_label_value;
-use tercet_common::metrics as m;
 use tercet_coordinator::health::Condition;
 use tercet_coordinator::replication::SourceStatus;
-use tercet_hub::activity::ACTIVITY;
-use tercet_hub::channels::Kind;
+use tercet_messaging::channels::Kind;
+use tercet_monitoring::activity::ACTIVITY;
+use tercet_monitoring::metrics as m;
 
 use crate::App;
 use crate::v1::changes::FEEDS_MAX;

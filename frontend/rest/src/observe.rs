@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use metrics::{Counter, Histogram};
-use tercet_common::metrics::{COMMAND_SECONDS, COMMANDS};
+use tercet_monitoring::metrics::{COMMAND_SECONDS, COMMANDS};
 
 pub(super) const PROTOCOL: &str = "rest";
 

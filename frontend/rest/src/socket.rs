@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use metrics::Counter;
-use tercet_common::metrics::{CLIENT_BYTES, CLIENTS_REFUSED};
+use tercet_monitoring::metrics::{CLIENT_BYTES, CLIENTS_REFUSED};
 use tercet_tls::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};

@@ -21,7 +21,7 @@ use tercet_common::pages::Interrupt;
 use tercet_common::{Databases, Key};
 use tercet_coordinator::transaction::{Commit, Intent, OpenWrites};
 use tercet_coordinator::{Busy, CommitError, Coordinator, Need, OpError, Transaction};
-use tercet_hub::activity::ACTIVITY;
+use tercet_monitoring::activity::ACTIVITY;
 use tercet_proto::trace;
 
 use super::draft::Draft;

@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use tercet_commands::{Call, KeyUse, Lookup, Reply, hash};
-use tercet_common::{Content, DataType, Database, KeyFilter, PartitionId, Partitions, UnixMillis};
+use tercet_common::{Content, DataType, Database, KeyFilter, PartitionId, UnixMillis};
 use tercet_coordinator::{Accuracy, Coordinator, OpError, RowId};
 use tercet_core::transactions::names;
+use tercet_ring::Partitions;
 use tercet_scheduler::{Backlog, Job};
 use tokio::time::sleep;
 

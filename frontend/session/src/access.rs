@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tercet_commands::{Call, CommandError, Flag, Property};
 use tercet_coordinator::{Loading, OpError};
-use tercet_hub::channels::Kind;
+use tercet_messaging::channels::Kind;
 use tercet_runner::Failure;
 
 use super::clients::Client;

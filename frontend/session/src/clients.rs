@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tercet_commands::{CommandError, Property, Reply};
 use tercet_coordinator::OpError;
 use tercet_hub::Hub;
-use tercet_hub::inbox::Inbox;
+use tercet_messaging::inbox::Inbox;
 use tercet_runner::Failure;
 use tokio::sync::{Notify, oneshot};
 

@@ -4,7 +4,7 @@
 //! Such a client stays unauthenticated, so whatever is not listed here is refused as on any other port.
 
 use bytes::Bytes;
-use tercet_hub::channels::{Kind, is_sentinel_event};
+use tercet_messaging::channels::{Kind, is_sentinel_event};
 
 use crate::clients::{Client, Port};
 use crate::command::table::Entry;

@@ -14,7 +14,7 @@ use tercet_common::Database;
 use tercet_coordinator::OpError;
 use tercet_coordinator::receipts::CommandId;
 use tercet_coordinator::shards::ShardGuard;
-use tercet_hub::inbox::Push;
+use tercet_messaging::inbox::Push;
 use tercet_runner::Failure;
 use tokio::time::Sleep;
 

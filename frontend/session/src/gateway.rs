@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tercet_common::UnixMillis;
-use tercet_common::symptom::Symptom;
 use tercet_config::Config;
 use tercet_coordinator::Coordinator;
 use tercet_coordinator::status::ClusterStatus;
 use tercet_followers::{Site, Source};
 use tercet_hub::Hub;
 use tercet_indexes::Indexes;
+use tercet_monitoring::symptom::Symptom;
 
 use super::admission::Admission;
 use super::budget::Budget;

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use tercet_commands::{CommandError, Flag};
 use tercet_common::{Database, Key};
-use tercet_hub::size_limit::Verdict;
+use tercet_maxmemory::size_limit::Verdict;
 use tercet_scripts::Flags;
 
 use super::Session;

@@ -3,10 +3,10 @@
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use tercet_common::symptom::{Name, Symptom};
 use tercet_coordinator::health::{self, CLUSTER, Condition};
 use tercet_coordinator::status::ClusterStatus;
-use tercet_hub::size_limit::Verdict;
+use tercet_maxmemory::size_limit::Verdict;
+use tercet_monitoring::symptom::{Name, Symptom};
 
 use crate::gateway::Gateway;
 

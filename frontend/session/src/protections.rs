@@ -5,9 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tercet_common::symptom::{Name, Symptom};
 use tercet_common::{Database, UnixMillis};
 use tercet_coordinator::health::protections::{Loss, Protections};
+use tercet_monitoring::symptom::{Name, Symptom};
 use tercet_runner::Failure;
 
 use crate::command::server::parameter_value;

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use tercet_common::metrics;
-use tercet_common::symptom::{Name, Symptom};
+use tercet_monitoring::metrics;
+use tercet_monitoring::symptom::{Name, Symptom};
 
 /// The prefixes of the error replies that count as failures of the cluster, rather than mistakes of the client. The
 /// last is the timeout of a search.

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use tercet_common::Database;
-use tercet_common::shards::SHARDS_MAX;
 use tercet_coordinator::status::shared_address;
 use tercet_coordinator::{Accuracy, Coordinator};
+use tercet_ring::shards::SHARDS_MAX;
 use tokio::sync::{Mutex, mpsc, oneshot};
 
 use super::gateway::Gateway;

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use tercet_commands::{CommandError, Flag, Property};
 use tercet_common::{Database, Key};
 use tercet_hub::Caller;
-use tercet_hub::inbox::Push;
-use tercet_hub::tracking::Mode;
+use tercet_messaging::inbox::Push;
+use tercet_messaging::tracking::Mode;
 use tercet_runner::Sequence;
 use tokio::sync::mpsc;
 

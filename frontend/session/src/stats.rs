@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tercet_commands::{Flag, Reply};
-use tercet_common::metrics;
+use tercet_monitoring::metrics;
 
 use super::command::table::{CommandTable, Entry};
 use super::latency::Histogram;

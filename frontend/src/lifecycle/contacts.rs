@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tercet_common::Incarnation;
-use tercet_common::ring_config::Active;
 use tercet_proto::frontends::Report;
+use tercet_ring::ring_config::Active;
 
 use super::election::{Election, PeerStatus, Workers};
 

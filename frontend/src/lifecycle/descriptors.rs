@@ -7,8 +7,8 @@ use std::os::fd::RawFd;
 use std::sync::Arc;
 
 use nix::sys::resource::{Resource, getrlimit};
-use tercet_common::metrics;
 use tercet_config::Config;
+use tercet_monitoring::metrics;
 use tercet_os::net::TcpListener;
 use tercet_tls::Listener;
 

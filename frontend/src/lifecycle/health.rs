@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tercet_common::symptom::{Name, Symptom};
 use tercet_coordinator::health::{Condition, frontend_part};
+use tercet_monitoring::symptom::{Name, Symptom};
 use tercet_proto::frontends::Report;
 use tercet_proto::symptom;
 use tercet_tls::Tls;

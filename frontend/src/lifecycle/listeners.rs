@@ -8,7 +8,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::future::join3;
 use parking_lot::Mutex;
-use tercet_common::metrics;
+use tercet_monitoring::metrics;
 use tercet_os::net::TcpListener;
 use tercet_os::thread;
 use tercet_resp::server::{self, Connected};

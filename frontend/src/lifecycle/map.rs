@@ -3,12 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use tercet_common::shards::Shard;
-use tercet_common::shards::plan::Stage;
-use tercet_common::{Incarnation, RingConfig, metrics};
+use tercet_common::Incarnation;
 use tercet_coordinator::shards::{Neighbour, ShardMap, ShardOwner, Shards};
 use tercet_coordinator::status::{FrontendStatus, ShardStatus, is_same_address};
+use tercet_monitoring::metrics;
 use tercet_proto::frontends::Report;
+use tercet_ring::RingConfig;
+use tercet_ring::shards::Shard;
+use tercet_ring::shards::plan::Stage;
 use tercet_session::command::server::update_frontends;
 
 use super::{Driver, wire};

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use tercet_common::ring_config::Active;
 use tercet_proto::frontends::{MirrorReply, MirrorRequest};
 use tercet_proto::peer::Peer;
+use tercet_ring::ring_config::Active;
 use tercet_session::gateway::Gateway;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Status};

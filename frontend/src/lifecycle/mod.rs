@@ -42,12 +42,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tercet_common::{ClusterIdentity, Incarnation};
+use tercet_common::Incarnation;
 use tercet_config::Config;
 use tercet_coordinator::shards::Shards;
 use tercet_proto::frontends::{Placement, Report};
 use tercet_resp::server::drain_timeout;
 use tercet_resp::socket::read_ahead_budget;
+use tercet_ring::ClusterIdentity;
 use tercet_session::budget::Budget;
 use tercet_session::replies::Replies;
 use tokio::sync::{Notify, mpsc, watch};

@@ -8,11 +8,12 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt};
 use tercet_common::release::TooOld;
-use tercet_common::ring_config::Active;
-use tercet_common::{ClusterIdentity, Epoch, Incarnation};
+use tercet_common::{Epoch, Incarnation};
 use tercet_config::Config;
 use tercet_proto::frontends::{Phase, PollRequest, Report};
 use tercet_proto::peer::in_time;
+use tercet_ring::ClusterIdentity;
+use tercet_ring::ring_config::Active;
 use tokio_stream::StreamMap;
 use tonic::Status;
 

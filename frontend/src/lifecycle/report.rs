@@ -6,13 +6,14 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tercet_cluster::healing::ShardHealing;
-use tercet_common::shards::plan::Stage;
-use tercet_common::shards::{Shard, Tenure};
-use tercet_common::{Member, RingConfig, metrics};
 use tercet_membership::beat::Report as Beat;
 use tercet_membership::reconciler::Ending;
 use tercet_membership::{Health, Standing};
+use tercet_monitoring::metrics;
 use tercet_proto::frontends::{HandoverState, Phase, Placement, Release, Report};
+use tercet_ring::shards::plan::Stage;
+use tercet_ring::shards::{Shard, Tenure};
+use tercet_ring::{Member, RingConfig};
 
 use super::election::Workers;
 use super::tenure::TenureHandle;

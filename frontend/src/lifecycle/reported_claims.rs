@@ -7,9 +7,10 @@
 
 use std::time::Duration;
 
-use tercet_common::{Epoch, RingConfig};
+use tercet_common::Epoch;
 use tercet_membership::ring_manager::Reread;
 use tercet_proto::frontends::{Claim, Report};
+use tercet_ring::RingConfig;
 
 use super::Driver;
 

@@ -3,9 +3,9 @@
 
 use std::sync::LazyLock;
 
-use tercet_common::symptom::{Name, Symptom};
 use tercet_config::{Config, SharedSetting};
 use tercet_coordinator::health::frontend_part;
+use tercet_monitoring::symptom::{Name, Symptom};
 use tercet_proto::frontends::{Report, Setting, Settings};
 
 /// The maximum number of characters of another frontend's setting that a condition quotes.

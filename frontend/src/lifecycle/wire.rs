@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 
 use tercet_cluster::healing::ShardHealing;
-use tercet_common::ring_config::Active;
-use tercet_common::shards::plan::Stage;
-use tercet_common::shards::{SHARDS_MAX, Tenure};
 use tercet_common::{Epoch, Incarnation, WorkerId};
 use tercet_membership::reconciler::{self, Ending};
 use tercet_proto::convert::partition_from_wire;
 use tercet_proto::frontends::{self as wire, PartitionEpoch, Phase, Report, TenureReport};
+use tercet_ring::ring_config::Active;
+use tercet_ring::shards::plan::Stage;
+use tercet_ring::shards::{SHARDS_MAX, Tenure};
 
 /// The stages of a tenure, indexed by their numbers in a report.
 const STAGES: [Stage; 5] =

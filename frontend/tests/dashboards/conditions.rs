@@ -4,9 +4,9 @@ use std::fs;
 use std::process::Command;
 
 use serde_json::{Value, json};
-use tercet_common::symptom::{Name, Symptom};
 use tercet_coordinator::health::{CLUSTER, Condition, Severity, conditions, frontend_part};
 use tercet_harness::tools::skip_without;
+use tercet_monitoring::symptom::{Name, Symptom};
 
 use crate::{files, rules};
 

@@ -1,5 +1,5 @@
 //! Checks the dashboards in `grafana/` and the rules in `deploy/prometheus/` against the metrics that
-//! `tercet_common::metrics` defines: they use only metrics that are exported, and every exported metric is shown.
+//! `tercet_monitoring::metrics` defines: they use only metrics that are exported, and every exported metric is shown.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on fails")]
 
@@ -12,8 +12,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
-use tercet_common::metrics::{ALL, Kind};
-use tercet_common::symptom::Name;
+use tercet_monitoring::metrics::{ALL, Kind};
+use tercet_monitoring::symptom::Name;
 
 use crate::promql::mentions;
 

@@ -14,7 +14,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use serde::{Deserialize, Serialize};
-use tercet_common::text;
+use tercet_settings::text;
 use time::OffsetDateTime;
 
 use crate::verify::{Verifier, Verify};

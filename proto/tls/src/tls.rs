@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rustls::{ClientConfig, ServerConfig};
-use tercet_common::symptom::{Name, Symptom};
+use tercet_monitoring::symptom::{Name, Symptom};
 use time::OffsetDateTime;
 
 use crate::files::{FileError, Files, Loaded};

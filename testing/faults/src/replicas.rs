@@ -15,8 +15,8 @@ use anyhow::{Context, ensure};
 use futures_util::future::try_join_all;
 use prost::Message;
 use tercet_common::PartitionId;
-use tercet_common::ring_config::RingConfig;
 use tercet_proto::v1;
+use tercet_ring::ring_config::RingConfig;
 use tokio::time::Instant;
 
 use crate::cluster::Cluster;
@@ -204,8 +204,8 @@ fn described(worker: &str, row: &Row) -> String {
 
 #[cfg(test)]
 mod tests {
-    use tercet_common::ring_config::Member;
     use tercet_common::{Epoch, WorkerId};
+    use tercet_ring::ring_config::Member;
 
     use super::*;
 

@@ -9,9 +9,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
-use tercet_common::RingConfig;
-use tercet_common::ring_register::RegisterState;
 use tercet_membership::ring_manager::Call;
+use tercet_ring::RingConfig;
+use tercet_ring::ring_register::RegisterState;
 use tercet_worker::store::{MemoryStore, RingRegister, Store};
 
 use crate::calls::Envelope;

@@ -15,11 +15,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tercet_common::ring_change::{self, Decision, Sighting, Situation, Wait};
-use tercet_common::{PartitionId, RingConfig};
+use tercet_common::PartitionId;
 use tercet_core::{Group, WorkerIx};
 use tercet_healing::copy::CopyJob;
 use tercet_membership::{Seen, WorkerView};
+use tercet_ring::RingConfig;
+use tercet_ring::ring_change::{self, Decision, Sighting, Situation, Wait};
 
 use crate::agenda::{MILLISECOND, SECOND, Time};
 use crate::driver::{ChangeRequest, CopyName, Deciding};

@@ -12,10 +12,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tercet_common::RingConfig;
 use tercet_core::{Core, WorkerIx};
 use tercet_membership::beat::Beat;
 use tercet_membership::ring_manager::{Call, Reply, WorkerCall};
+use tercet_ring::RingConfig;
 
 use crate::agenda::{MILLISECOND, Time};
 use crate::calls::Envelope;

@@ -4,10 +4,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tercet_common::ring_change::Planner;
-use tercet_common::{Epoch, RingConfig, WorkerId};
+use tercet_common::{Epoch, WorkerId};
 use tercet_core::WorkerIx;
 use tercet_membership::sightings::Sightings;
+use tercet_ring::RingConfig;
+use tercet_ring::ring_change::Planner;
 
 use crate::agenda::Time;
 

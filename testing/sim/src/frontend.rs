@@ -6,10 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tercet_common::pages::{Pager, Source};
-use tercet_common::{
-    Ballot, Epoch, Incarnation, Key, PartitionId, Partitions, RingConfig, VectorClock, WorkerId,
-};
+use tercet_common::{Ballot, Epoch, Incarnation, Key, PartitionId, VectorClock, WorkerId};
 use tercet_core::{Core, FilterBudget, Group, Missed, Tuning, WorkerIx};
+use tercet_ring::{Partitions, RingConfig};
 
 use crate::agenda::Time;
 use crate::aim::InDoubtWrite;

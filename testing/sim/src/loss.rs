@@ -14,7 +14,7 @@
 
 use std::collections::BTreeSet;
 
-use tercet_common::quorum::majority;
+use tercet_ring::quorum::majority;
 use tercet_worker::store::memory::Snapshot;
 
 use crate::agenda::Time;

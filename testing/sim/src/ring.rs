@@ -9,10 +9,11 @@
 
 use std::sync::Arc;
 
-use tercet_common::ring_config::Replicas as Indexes;
-use tercet_common::ring_proposer::Voter;
-use tercet_common::{Assignment, Epoch, Member, REPLICAS, RingConfig};
+use tercet_common::Epoch;
 use tercet_core::{Group, Replicas, WorkerIx};
+use tercet_ring::ring_config::Replicas as Indexes;
+use tercet_ring::ring_proposer::Voter;
+use tercet_ring::{Assignment, Member, REPLICAS, RingConfig};
 
 use crate::random::Random;
 
@@ -84,7 +85,7 @@ fn member(voter: &Voter, virtual_nodes: u32) -> Member {
 }
 
 /// Builds ring configuration 1, as given by every frontend's settings, with no uuids yet. With `placed`, replicas
-/// follow the real hash ring, so [`tercet_common::ring_change`] has nothing to move. Otherwise their placement is
+/// follow the real hash ring, so [`tercet_ring::ring_change`] has nothing to move. Otherwise their placement is
 /// random.
 pub(crate) fn first(
     voters: &[Voter],
@@ -116,7 +117,7 @@ pub(crate) fn first(
             resharding: None,
         })
     };
-    RingConfig { identity: Some(tercet_common::ClusterIdentity(1)), ..ring.expect("within every limit") }
+    RingConfig { identity: Some(tercet_ring::ClusterIdentity(1)), ..ring.expect("within every limit") }
 }
 
 /// One step of a ring change in a single partition.

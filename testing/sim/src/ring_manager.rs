@@ -13,13 +13,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tercet_common::backoff::BackoffPolicy;
-use tercet_common::detector::DetectorConfig;
-use tercet_common::ring_proposer::StaleProposal;
-use tercet_common::{Epoch, Incarnation, RingConfig, UnixMillis};
+use tercet_common::{Epoch, Incarnation, UnixMillis};
 use tercet_membership::beat::Beat;
 use tercet_membership::members::{Members, MembersView, Registered, Session, Standing};
 use tercet_membership::ring_manager::{CALLS_MAX, Reply, RingManager as Rules, Taken, Waits, WorkerCall};
+use tercet_retry::backoff::BackoffPolicy;
+use tercet_ring::RingConfig;
+use tercet_ring::detector::DetectorConfig;
+use tercet_ring::ring_proposer::StaleProposal;
 
 use crate::agenda::Time;
 

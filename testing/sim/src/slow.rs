@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use tercet_common::WorkerIx;
-use tercet_common::ring_register::{RegisterState, number};
 use tercet_core::op::OpError;
+use tercet_ring::ring_register::{RegisterState, number};
 
 use crate::agenda::{MILLISECOND, SECOND, Time};
 use crate::plan::{Fault, Plan};

@@ -4,11 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tercet_common::ring_config::Active;
-use tercet_common::{PartitionId, RingConfig};
+use tercet_common::PartitionId;
 use tercet_core::transactions::names::Names;
 use tercet_core::transactions::{self, LogLimits, Transactions};
 use tercet_core::{Core, FlushDone};
+use tercet_ring::RingConfig;
+use tercet_ring::ring_config::Active;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::agenda::{MILLISECOND, Time};

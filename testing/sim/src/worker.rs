@@ -21,9 +21,10 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tercet_common::ring_proposer::Voter;
-use tercet_common::ring_register::RegisterState;
-use tercet_common::{Incarnation, KeyHash, PartitionId, Promise, RingConfig, Row};
+use tercet_common::{Incarnation, KeyHash, PartitionId, Promise, Row};
+use tercet_ring::RingConfig;
+use tercet_ring::ring_proposer::Voter;
+use tercet_ring::ring_register::RegisterState;
 use tercet_worker::engine::scans;
 use tercet_worker::replica::{
     Answer, Arrival, ChangeId, CommitId, Limits, Membership, ReadId, Replica, ScanId, ScanJob, ScanResult,

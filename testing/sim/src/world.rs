@@ -9,10 +9,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tercet_common::ring_proposer::Voter;
-use tercet_common::{Key, PartitionId, ReplicaReply, ReplicaRequest, RingConfig, WorkerId};
+use tercet_common::{Key, PartitionId, ReplicaReply, ReplicaRequest, WorkerId};
 use tercet_core::{CallId, Core, Lacking, Outgoing, Transfer, WorkerIx};
 use tercet_membership::ring_manager::{Reply, WorkerCall};
+use tercet_ring::RingConfig;
+use tercet_ring::ring_proposer::Voter;
 
 use crate::agenda::{Agenda, MILLISECOND, SECOND, Time};
 use crate::aim::Aiming;

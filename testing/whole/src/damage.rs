@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use tercet_common::ring::REPLICAS;
 use tercet_common::{Content, PartitionId, UnixMillis};
+use tercet_ring::ring::REPLICAS;
 
 use crate::clients::http;
 use crate::os::random::{chance, pick, within};

@@ -12,9 +12,10 @@ use parking_lot::Mutex;
 use prost::Message;
 use tercet_common::sync::{Changes, DigestEntry, HighWaterMark, PeerProgress};
 use tercet_common::{
-    Ballot, Body, Content, Key, KeyHash, PARTITIONS, PartitionId, Piece, Promise, RingConfig, Row, UnixMillis,
+    Ballot, Body, Content, Key, KeyHash, PARTITIONS, PartitionId, Piece, Promise, Row, UnixMillis,
 };
 use tercet_proto::v1::{RegisterRecord, RingConfiguration};
+use tercet_ring::RingConfig;
 use tercet_worker::store::{
     self, CommitBatch, CommitOutcome, Conflict, Counts, ListOptions, Listing, Loaded, LooseBody, MemoryDisk,
     MemoryStore, Page, PartitionChange, PieceOf, Reserve, RingRegister, RowAddress, RowId, ScanOptions,

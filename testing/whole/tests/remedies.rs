@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use tercet_common::symptom::Name;
+use tercet_monitoring::symptom::Name;
 
 const PAGE: &str = include_str!("../../../docs/remedies.md");
 const RUNBOOK: &str = include_str!("../../../deploy/prometheus/RUNBOOK.md");

@@ -1,7 +1,7 @@
 //! Watches the engine's calls to the database, and derives the symptoms that the worker's heartbeats report.
 
 use parking_lot::Mutex;
-use tercet_common::symptom::{BackgroundWork, Name, Symptom};
+use tercet_monitoring::symptom::{BackgroundWork, Name, Symptom};
 
 use super::Engine;
 use super::work::Work;

@@ -119,7 +119,8 @@ impl Engine {
 
 #[cfg(test)]
 mod tests {
-    use tercet_common::{Member, REPLICAS, RingConfig, WorkerId};
+    use tercet_common::WorkerId;
+    use tercet_ring::{Member, REPLICAS, RingConfig};
 
     use super::*;
 

@@ -2,8 +2,8 @@
 
 use metrics::{Counter, Gauge, Histogram};
 use tercet_common::ReplicaReply;
-use tercet_common::jobs::{self, JobStatus};
-use tercet_common::metrics as all;
+use tercet_monitoring::jobs::{self, JobStatus};
+use tercet_monitoring::metrics as all;
 use tercet_scheduler::{Job, JobState};
 
 use super::Engine;

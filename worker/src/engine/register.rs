@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use prost::Message;
-use tercet_common::RingConfig;
-use tercet_common::ring_register::{Ask, RegisterState};
 use tercet_common::sync::PeerProgress;
 use tercet_proto::convert::{WireError, register_from_record};
 use tercet_proto::v1;
+use tercet_ring::RingConfig;
+use tercet_ring::ring_register::{Ask, RegisterState};
 use tracing::{info, warn};
 
 use super::Engine;

@@ -1,7 +1,7 @@
 //! Tells the replica and the heartbeats how much room the disk has for copies.
 
-use tercet_common::symptom::{Name, Symptom};
 use tercet_common::{PartitionId, Refusal};
+use tercet_monitoring::symptom::{Name, Symptom};
 use tercet_proto::v1::WorkerSpace;
 
 use super::Engine;

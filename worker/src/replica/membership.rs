@@ -1,6 +1,7 @@
 //! This worker's role in each partition, according to its ring configuration.
 
-use tercet_common::{Epoch, PartitionId, RingConfig, WorkerId};
+use tercet_common::{Epoch, PartitionId, WorkerId};
+use tercet_ring::RingConfig;
 
 /// This worker's role in one partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -80,7 +81,7 @@ impl Membership {
 
 #[cfg(test)]
 mod tests {
-    use tercet_common::Member;
+    use tercet_ring::Member;
 
     use super::*;
 

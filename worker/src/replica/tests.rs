@@ -5,9 +5,9 @@ use bytes::Bytes;
 use smallvec::smallvec;
 use tercet_common::message::ReplicaVersion;
 use tercet_common::{
-    Assignment, Content, Database, Incarnation, Key, Member, RingConfig, Row, SyncReply, SyncRequest, Term,
-    VectorClock, WorkerId,
+    Content, Database, Incarnation, Key, Row, SyncReply, SyncRequest, Term, VectorClock, WorkerId,
 };
+use tercet_ring::{Assignment, Member, RingConfig};
 
 use super::*;
 use crate::store::{CommitBatch, CommitOutcome, Conflict, PartitionChange, RowOutcome, StoreError, Write};

@@ -37,12 +37,12 @@ pub use reserve::Reserve;
 pub use tercet_common::RowId;
 use tercet_common::body::{self, Holder};
 use tercet_common::damage::{Condition, Holes};
-use tercet_common::symptom::Symptom;
 use tercet_common::sync::{Changes, DigestEntry, PeerProgress};
 use tercet_common::{
     Ballot, Body, BodyId, Checksum, Content, Database, Databases, Epoch, Key, KeyFilter, KeyHash, ListedKey,
     PartitionId, Piece, Promise, Row, Term, UnixMillis, VectorClock,
 };
+use tercet_monitoring::symptom::Symptom;
 use tercet_scheduler::Scheduler;
 
 /// The stored metadata of one partition, apart from its rows.
@@ -78,7 +78,7 @@ pub struct Identity {
     pub register: RingRegister,
 }
 
-/// The stored form of the ring register (`tercet_common::ring_register`).
+/// The stored form of the ring register (`tercet_ring::ring_register`).
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct RingRegister {
     pub promised: Term,

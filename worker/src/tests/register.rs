@@ -1,8 +1,8 @@
 //! The register of ring configurations and the worker's identity, over gRPC.
 
-use tercet_common::ring_register::{Ask, RegisterState};
-use tercet_common::{ClusterIdentity, Member, RingConfig};
 use tercet_proto::convert::ask_to_wire;
+use tercet_ring::ring_register::{Ask, RegisterState};
+use tercet_ring::{ClusterIdentity, Member, RingConfig};
 use tokio::sync::oneshot;
 use tonic::{Code, Status};
 

@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tercet_commands::double;
 use tercet_common::value::{Bloom, Field, Hash, Json, List, Score, SortedSet, Stream, StreamEntry, json};
-use tercet_common::{UnixMillis, Value, text};
+use tercet_common::{UnixMillis, Value};
+use tercet_settings::text;
 
 use self::document::UrlText;
 use self::stream::Id;

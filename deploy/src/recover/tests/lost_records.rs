@@ -1,7 +1,7 @@
 //! Recoveries without the ring configuration, or without a partition that holds the cluster's own data.
 
-use tercet_common::Partitions;
 use tercet_core::transactions::names;
+use tercet_ring::Partitions;
 
 use super::super::metadata::{Fate, Metadata};
 use super::*;

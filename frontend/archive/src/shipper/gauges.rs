@@ -4,8 +4,10 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use tercet_common::metrics::{ARCHIVE_BACKLOG, ARCHIVE_FAILING, ARCHIVE_GAPS, ARCHIVE_LAG, ARCHIVE_UPLOADED};
-use tercet_common::status::ArchiveStatus;
+use tercet_monitoring::metrics::{
+    ARCHIVE_BACKLOG, ARCHIVE_FAILING, ARCHIVE_GAPS, ARCHIVE_LAG, ARCHIVE_UPLOADED,
+};
+use tercet_monitoring::status::ArchiveStatus;
 
 static SHOWN: Mutex<BTreeMap<u64, ArchiveStatus>> = Mutex::new(BTreeMap::new());
 

@@ -5,7 +5,7 @@ use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
-use tercet_common::metrics::ARCHIVE_UPLOADED;
+use tercet_monitoring::metrics::ARCHIVE_UPLOADED;
 
 use super::Shipper;
 use super::spool::{FRAMES_AT_ONCE, Index};

@@ -5,9 +5,9 @@
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tercet_common::ring_change::{Loss, Shortfall, Wait};
 use tercet_coordinator::status::{ChangeStatus, HealingStatus, RingStatus};
 use tercet_healing::copy::Copied;
+use tercet_ring::ring_change::{Loss, Shortfall, Wait};
 
 /// The state of the current ring change and of the healing tasks, as the status shows it. The
 /// healing tasks update it.

@@ -14,7 +14,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use metrics::Counter;
 use parking_lot::Mutex;
-use tercet_common::metrics::PAGES;
 use tercet_common::pages::{self, Pager, Source};
 use tercet_common::value::Open;
 use tercet_common::{Content, Incarnation, Key, KeyHash, Row, RowId};
@@ -23,6 +22,7 @@ use tercet_coordinator::api::data_of;
 use tercet_coordinator::with_pages;
 use tercet_core::op::Found;
 use tercet_core::{Packing, Waiter};
+use tercet_monitoring::metrics::PAGES;
 use tercet_os::thread::recv_timeout;
 use tokio::runtime::Handle;
 

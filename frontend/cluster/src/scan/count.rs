@@ -258,7 +258,8 @@ mod tests {
     use std::sync::Arc;
 
     use futures_util::FutureExt;
-    use tercet_common::{Epoch, Member, REPLICAS, RingConfig, WorkerId};
+    use tercet_common::{Epoch, WorkerId};
+    use tercet_ring::{Member, REPLICAS, RingConfig};
 
     use super::*;
 

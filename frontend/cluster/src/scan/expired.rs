@@ -2,9 +2,9 @@
 //! which a majority agrees from the keys that need a closer look.
 
 use hashbrown::HashMap;
-use tercet_common::quorum::majority;
 use tercet_common::{Ballot, Databases, Key, Row, UnixMillis};
 use tercet_coordinator::api::{OpError, RowId, ScanFilter, ScanPage};
+use tercet_ring::quorum::majority;
 
 use super::pages::View;
 use super::pages_of_all;

@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
-use tercet_common::quorum::majority;
-use tercet_common::ring_config::Assignment;
 use tercet_common::{KeyFilter, ListedKey, PartitionId, Row, UnixMillis};
 use tercet_coordinator::api::{KeyPage, OpError, RowId};
 use tercet_core::transactions::{Changes, Selection, Unapplied};
 use tercet_proto::listing::{keys_from_wire, with_filter};
 use tercet_proto::v1;
+use tercet_ring::quorum::majority;
+use tercet_ring::ring_config::Assignment;
 use tokio::sync::Semaphore;
 
 use crate::Cluster;
@@ -210,7 +210,7 @@ fn merge<'a>(pages: Vec<(usize, WorkerPage)>, assignment: impl Fn(PartitionId) -
             key.expires_at = key.expires_at.zip(other.expires_at).map(|(one, other)| one.max(other));
         }
         let row = assignment(key.place.0);
-        let most = |set: &tercet_common::ring_config::Replicas| {
+        let most = |set: &tercet_ring::ring_config::Replicas| {
             set.iter().filter(|ix| shown_by.contains(&usize::from(**ix))).count() >= majority(set.len())
         };
         match agree && (most(&row.replicas) || row.next.as_ref().is_some_and(most)) {

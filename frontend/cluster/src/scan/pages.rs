@@ -10,13 +10,14 @@ use std::time::{Duration, Instant};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tercet_common::damage::{Flaw, Holes, Tally, Vote};
-use tercet_common::quorum::majority;
-use tercet_common::{Assignment, Ballot, PartitionId, Partitions};
+use tercet_common::{Ballot, PartitionId};
 use tercet_coordinator::api::{OpError, RowId};
 use tercet_links::link::Link;
 use tercet_proto::convert::{WireError, partition_from_wire};
 use tercet_proto::sync::holes_from_wire;
 use tercet_proto::v1;
+use tercet_ring::quorum::majority;
+use tercet_ring::{Assignment, Partitions};
 
 use crate::Formed;
 use crate::roster::RingState;
@@ -226,7 +227,8 @@ pub(super) fn position(wire: v1::ScanPosition) -> Result<RowId, String> {
 
 #[cfg(test)]
 mod tests {
-    use tercet_common::{Epoch, Member, REPLICAS, RingConfig, WorkerId};
+    use tercet_common::{Epoch, WorkerId};
+    use tercet_ring::{Member, REPLICAS, RingConfig};
 
     use super::*;
 

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::quorum::majority;
-use tercet_common::{Assignment, Database, PartitionId, Partitions, UnixMillis};
+use tercet_common::{Database, PartitionId, UnixMillis};
 use tercet_coordinator::api::{CurrentPage, OpError, RowId, ScanPage};
 use tercet_core::transactions::{Changes, Selection, Unapplied};
 use tercet_proto::v1;
+use tercet_ring::quorum::majority;
+use tercet_ring::{Assignment, Partitions};
 
 use super::PAGE_ROWS_MAX;
 use super::moment::Moment;

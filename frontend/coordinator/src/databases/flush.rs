@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeSet, HashSet};
 
+use tercet_changes::ChangeStep;
 use tercet_common::{Database, Databases, Key, PartitionId};
 use tercet_core::op::ReadLevel;
 use tercet_core::rare::Branch;
 use tercet_core::transactions::names;
-use tercet_hub::changes::ChangeStep;
 
 use super::copies::with_values;
 use super::renaming::Renaming;

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::RwLock;
-use tercet_common::shards::{Partitions, Resharding};
 use tercet_common::{Content, Database, Databases, Key, Row, UnixMillis};
 use tercet_core::op::OpError;
 use tercet_core::transactions::names::Names;
+use tercet_ring::shards::{Partitions, Resharding};
 
 use super::role::Role;
 

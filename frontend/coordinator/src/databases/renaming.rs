@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use tercet_changes::ChangeStep;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, Database, Databases, Key};
 use tercet_core::rare::Branch;
-use tercet_hub::changes::ChangeStep;
 use tokio::sync::oneshot;
 
 use super::locks::Exclusive;

@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::{Content, Database, Databases, Key, PartitionId, Partitions, Row, UnixMillis};
+use tercet_common::{Content, Database, Databases, Key, PartitionId, Row, UnixMillis};
 use tercet_core::op::ReadLevel;
 use tercet_core::rare::Branch;
+use tercet_ring::Partitions;
 use tercet_scheduler::{Backlog, Job};
 use tokio::sync::oneshot;
 

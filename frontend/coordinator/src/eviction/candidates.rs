@@ -8,9 +8,9 @@
 use std::sync::atomic::Ordering;
 
 use hashbrown::HashMap;
-use tercet_common::eviction::{EvictionOrder, EvictionPolicy};
 use tercet_common::{Database, Key, KeyFilter, PartitionId, UnixMillis};
 use tercet_hub::Hub;
+use tercet_maxmemory::eviction::{EvictionOrder, EvictionPolicy};
 
 use crate::api::{Coordinator, KeyCount, KeyCounts, OpError, RowId, ScanFilter};
 

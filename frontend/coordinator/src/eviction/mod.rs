@@ -7,7 +7,7 @@
 //! ```
 //!
 //! An eviction is an ordinary deletion, so the protocol needs no rule for it. Writers learn from
-//! [`tercet_hub::size_limit`] whether they have to wait for it, or are refused.
+//! [`tercet_maxmemory::size_limit`] whether they have to wait for it, or are refused.
 
 mod candidates;
 mod division;
@@ -22,8 +22,8 @@ use futures_util::future::{join, join_all};
 use tercet_commands::{Event, Notice, Server};
 use tercet_common::{Content, Row};
 use tercet_hub::Announcement;
-use tercet_hub::activity::ACTIVITY;
-use tercet_hub::size_limit::{EvictionResult, Settings, SizeLimit, Verdict, size_of_key};
+use tercet_maxmemory::size_limit::{EvictionResult, Settings, SizeLimit, Verdict, size_of_key};
+use tercet_monitoring::activity::ACTIVITY;
 use tokio::time::{Instant, sleep};
 
 use self::candidates::{Candidate, Candidates};

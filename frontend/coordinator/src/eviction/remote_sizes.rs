@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tercet_common::{PARTITIONS, Partitions};
-use tercet_hub::size_limit::Settings;
+use tercet_common::PARTITIONS;
+use tercet_maxmemory::size_limit::Settings;
+use tercet_ring::Partitions;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 

@@ -8,9 +8,10 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::quorum::majority;
-use tercet_common::{Database, KeyFilter, KeyHash, Member, PartitionId};
+use tercet_common::{Database, KeyFilter, KeyHash, PartitionId};
 use tercet_core::transactions::LoggedKey;
+use tercet_ring::Member;
+use tercet_ring::quorum::majority;
 use tokio::time::{sleep, timeout};
 
 use super::{Changed, Cursor, Feed, Hashes};

@@ -3,8 +3,8 @@
 
 use std::fmt;
 
-use tercet_common::ring::MEMBERS_MAX;
-use tercet_common::{Member, RingConfig};
+use tercet_ring::ring::MEMBERS_MAX;
+use tercet_ring::{Member, RingConfig};
 
 /// The most journal positions that a cursor keeps for workers that have left the ring. They are kept because
 /// most such workers come back.

@@ -25,12 +25,11 @@ use std::sync::Arc;
 
 use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tercet_common::quorum::majority;
 use tercet_common::sync::Changes;
-use tercet_common::{
-    Ballot, Database, Key, KeyFilter, KeyHash, Member, PartitionId, Partitions, RingConfig, Row,
-};
+use tercet_common::{Ballot, Database, Key, KeyFilter, KeyHash, PartitionId, Row};
 use tercet_core::transactions::names::{self, Names};
+use tercet_ring::quorum::majority;
+use tercet_ring::{Member, Partitions, RingConfig};
 
 pub use self::cursor::Cursor;
 use super::inspect::Inspect;

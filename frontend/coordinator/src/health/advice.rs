@@ -1,7 +1,7 @@
 //! How bad each condition is, and what to do first. `deploy/prometheus/RUNBOOK.md` has the long form,
 //! and `docs/remedies.md` names the test of each remedy.
 
-use tercet_common::symptom::Name;
+use tercet_monitoring::symptom::Name;
 
 use super::Severity::{self, Critical, Problem, Warning};
 

@@ -1,6 +1,6 @@
 //! The remedies for the parts of a local cluster, which `tercet up` runs and `tercet node` controls.
 
-use tercet_common::symptom::Name;
+use tercet_monitoring::symptom::Name;
 
 use super::Condition;
 use crate::status::ClusterStatus;
@@ -43,7 +43,7 @@ fn remedy(condition: &Condition, is_database_down: bool) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use tercet_common::symptom::Symptom;
+    use tercet_monitoring::symptom::Symptom;
 
     use super::*;
 

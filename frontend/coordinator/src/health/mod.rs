@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 
 use serde::{Deserialize, Serialize};
-use tercet_common::symptom::{Name, Symptom};
+use tercet_monitoring::symptom::{Name, Symptom};
 
 use crate::replication::ReplicationStatus;
 use crate::status::{

@@ -9,8 +9,9 @@ mod router;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tercet_common::{Incarnation, PartitionId, Partitions};
+use tercet_common::{Incarnation, PartitionId};
 use tercet_proto::peer::Peer;
+use tercet_ring::Partitions;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;

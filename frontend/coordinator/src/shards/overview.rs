@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
-use tercet_hub::size_limit::Holding;
+use tercet_maxmemory::size_limit::Holding;
 use tercet_proto::frontends::{StatusReply, StatusRequest};
 use tonic::Status;
 

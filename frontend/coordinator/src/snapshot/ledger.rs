@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tercet_common::memory::MemoryLimits;
-use tercet_common::{Database, Key, PartitionId, Partitions, Row};
+use tercet_common::{Database, Key, PartitionId, Row};
+use tercet_ring::Partitions;
 
 use super::{SnapshotError, media_types};
 use crate::RowId;

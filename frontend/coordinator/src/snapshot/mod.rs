@@ -26,8 +26,9 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
+use tercet_common::UnixMillis;
 use tercet_common::memory::MemoryLimits;
-use tercet_common::{Partitions, UnixMillis};
+use tercet_ring::Partitions;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 

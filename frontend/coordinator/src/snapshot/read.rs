@@ -7,8 +7,9 @@ use std::sync::atomic::Ordering;
 
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tercet_common::{Database, Key, KeyFilter, ListedKey, Partitions, Row, RowId, UnixMillis};
+use tercet_common::{Database, Key, KeyFilter, ListedKey, Row, RowId, UnixMillis};
 use tercet_core::transactions::names::Names;
+use tercet_ring::Partitions;
 use tercet_scheduler::{Backlog, Job};
 
 use super::ledger::{KeyPosition, place_of, start_of};
@@ -44,7 +45,7 @@ impl Coordinator {
         Ok((id, moment, scope.partitions()))
     }
 
-    /// Opens a snapshot that an existing reader of the [change queue](tercet_hub::changes) continues. No write is
+    /// Opens a snapshot that an existing reader of the [change queue](tercet_changes::self as changes) continues. No write is
     /// recorded while `at_cut` runs. Returns the snapshot's id.
     pub async fn begin_followed_snapshot(&self, at_cut: impl FnOnce()) -> Result<String, SnapshotError> {
         let at_cut = || {

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::quorum::QuorumTracker;
 use tercet_common::{Ballot, PartitionId, Refusal, ReplicaReply, ReplicaRequest, VectorClock};
+use tercet_ring::quorum::QuorumTracker;
 
 use super::super::timer::Timer;
 use super::super::{Answer, Completion, Core, FlushDone, Missed, Target, WorkerIx};

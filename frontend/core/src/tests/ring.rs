@@ -1,8 +1,8 @@
 //! A model of one partition's ring changes, which advances in random steps: workers and frontends learn of
 //! configurations at different times, copies proceed, and some changes are given up.
 
-use tercet_common::quorum::majority;
 use tercet_common::{Epoch, Key, PartitionId};
+use tercet_ring::quorum::majority;
 
 use super::super::{Group, Replicas, WorkerIx};
 use super::random::Random;

@@ -17,11 +17,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tercet_common::mutants::{Mutant, fails_without};
 use tercet_common::pages::{PageName, Sweep};
-use tercet_common::ring_config::Active;
 use tercet_common::value::{Open, Set};
-use tercet_common::{
-    Content, Database, Epoch, Key, Member, ReplicaRequest, RingConfig, Row, UnixMillis, Value, WorkerId,
-};
+use tercet_common::{Content, Database, Epoch, Key, ReplicaRequest, Row, UnixMillis, Value, WorkerId};
+use tercet_ring::ring_config::Active;
+use tercet_ring::{Member, RingConfig};
 
 use super::super::transactions::{
     Event, KeyChange, Lock, LogLimits, Order, Transactions,

@@ -3,7 +3,8 @@
 use std::sync::LazyLock;
 
 use tercet_common::body::Holder;
-use tercet_common::{Database, Incarnation, Key, PARTITIONS, PartitionId, Partitions};
+use tercet_common::{Database, Incarnation, Key, PARTITIONS, PartitionId};
+use tercet_ring::Partitions;
 
 /// A hash tag of partition 0.
 const TAG: &str = "{t10790}";

@@ -9,13 +9,13 @@ use prost::Message;
 use tercet_archive::shipper::{
     Change, Cursor, Fingerprint, Mark, ReaderStatus, Shipper, SpoolEnd, SpoolReader, Unreadable,
 };
+use tercet_changes::ChangeStep;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, Database, Key, KeyHash, PartitionId, Row, RowId, UnixMillis};
 use tercet_coordinator::status::describe_key;
 use tercet_coordinator::{Accuracy, Coordinator, with_pages};
 use tercet_core::transactions::names::{self, Names};
 use tercet_core::transactions::record::Redo;
-use tercet_hub::changes::ChangeStep;
 use tercet_proto::frontends::site_frame::Kind;
 use tercet_proto::frontends::{
     CopyPlace, FollowerMoment, Sibling, SiteFrame, SpoolFingerprint, SpoolMark, SpoolPlace,

@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use tercet_changes::{ChangeStep, is_followed};
 use tercet_common::{Database, Databases, Key};
 use tercet_coordinator::databases::numbering::Numbering;
-use tercet_hub::changes::{ChangeStep, is_followed};
 
 /// The stored databases that the source's clients see at some place of the spool.
 #[derive(Clone)]

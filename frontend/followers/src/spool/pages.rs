@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tercet_archive::shipper::Shipper;
-use tercet_common::{Content, Database, Key, Partitions, Row, RowId, UnixMillis};
+use tercet_common::{Content, Database, Key, Row, RowId, UnixMillis};
 use tercet_coordinator::transaction::Intent;
 use tercet_coordinator::{Change, CommitError, Coordinator, Need, OpError};
 use tercet_core::transactions::names;
+use tercet_ring::Partitions;
 use tercet_scheduler::{Backlog, Job};
 
 use super::layout::Layout;

@@ -28,8 +28,8 @@ use tercet_coordinator::{Accuracy, Change, CommitError, Coordinator, Op, OpError
 use tercet_core::transactions::names;
 use tercet_core::transactions::record::{Position, Redo};
 use tercet_core::transactions::tap::{Taken, Tapped, TappedChange};
-use tercet_hub::inbox::{Inbox, Push};
-use tercet_hub::tracking::{Mode, Prefixes, Tracker};
+use tercet_messaging::inbox::{Inbox, Push};
+use tercet_messaging::tracking::{Mode, Prefixes, Tracker};
 use tercet_proto::frontends::SiteHello;
 use tercet_runner::{Failure, rows};
 use tercet_scheduler::Step;

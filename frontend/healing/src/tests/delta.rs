@@ -26,7 +26,7 @@ fn job(world: &World) -> DeltaJob {
         Peer { worker, uuid: uuid.clone(), journal_seq: *seq }
     };
     DeltaJob {
-        partitions: tercet_common::Partitions::ALL,
+        partitions: tercet_ring::Partitions::ALL,
         left_out: [].into(),
         targets: vec![TARGET],
         peers: vec![peer(0), peer(1), peer(TARGET)],

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tercet_common::message::Refusal;
-use tercet_common::quorum::majority;
 use tercet_common::sync::{Changes, Digest, DigestEntry, PartitionState, PeerProgress, Summary};
 use tercet_common::{
     Ballot, Body, Content, Database, Epoch, Incarnation, Key, KeyHash, PartitionId, Promise, ReplicaReply,
@@ -14,6 +13,7 @@ use tercet_common::{
 };
 use tercet_coordinator::OpError;
 use tercet_core::{Core, WorkerIx};
+use tercet_ring::quorum::majority;
 
 use crate::in_doubt::Owner;
 use crate::{ChosenFlush, OwnerView, Peers, Stable, Unanswered};

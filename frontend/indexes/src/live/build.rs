@@ -7,15 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tercet_changes::Image;
 use tercet_commands::quoted;
 use tercet_common::key::slot_of_prefix;
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::{Content, Database, Key, KeyFilter, PartitionId, Partitions};
+use tercet_common::{Content, Database, Key, KeyFilter, PartitionId};
 use tercet_coordinator::engine::Fence;
 use tercet_coordinator::feed::Changed;
 use tercet_coordinator::{OpError, RowId};
 use tercet_hub::Hub;
-use tercet_hub::changes::Image;
+use tercet_ring::Partitions;
 use tercet_scheduler::{Backlog, Job};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep};

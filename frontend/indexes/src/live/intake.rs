@@ -3,10 +3,10 @@
 
 use std::collections::VecDeque;
 
+use tercet_changes::Image;
 use tercet_common::Key;
 use tercet_common::pages::catch_damage;
 use tercet_coordinator::databases::numbering::NO_EXPIRY;
-use tercet_hub::changes::Image;
 use tercet_search::{Definition, TooLarge};
 
 use super::state::{Entry, Unknown};

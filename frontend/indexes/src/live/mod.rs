@@ -19,9 +19,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use tercet_changes::{Documents, Filter, Reader, UndoLog};
 use tercet_commands::{CommandError, quoted};
 use tercet_coordinator::{Busy, Coordinator, Loading, OpError};
-use tercet_hub::changes::{Documents, Filter, Reader, UndoLog};
 use tercet_proto::frontends::MirrorCursor;
 use tercet_runner::Failure;
 use tercet_search::{Definition, Index, Query};

@@ -2,9 +2,9 @@
 //! the times by which those documents expire.
 
 use hashbrown::HashMap;
+use tercet_changes::UndoLog;
 use tercet_common::{Key, UnixMillis};
 use tercet_coordinator::engine::ExpiryTimes;
-use tercet_hub::changes::UndoLog;
 use tercet_runner::Failure;
 use tercet_search::Index;
 use tokio::time::Instant;

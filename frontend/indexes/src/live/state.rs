@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use hashbrown::HashSet;
+use tercet_changes::{IndexStatus, Position};
 use tercet_commands::quoted;
 use tercet_common::Key;
-use tercet_hub::changes::{IndexStatus, Position};
 use tercet_search::{Definition, Document, Index};
 use tokio::time::Instant;
 

@@ -15,9 +15,9 @@ mod standby;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tercet_common::metrics::{SEARCH_BYTES, SEARCH_INDEXES, Share};
 use tercet_common::{Key, UnixMillis};
 use tercet_coordinator::OpError;
+use tercet_monitoring::metrics::{SEARCH_BYTES, SEARCH_INDEXES, Share};
 use tercet_proto::frontends::MirrorCursor;
 use tercet_search::{Definition, Index};
 use tokio::sync::Mutex;

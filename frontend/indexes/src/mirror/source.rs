@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
+use tercet_changes::Image;
 use tercet_common::{Ballot, Content, Key, Row, VectorClock};
 use tercet_coordinator::feed::bookmark;
 use tercet_coordinator::{OpError, with_pages};
-use tercet_hub::changes::Image;
 use tercet_proto::frontends::{MirrorCursor, MirrorReply, MirrorRequest, MirrorUpdate};
 use tercet_runner::Failure;
 use tokio::time::Instant;

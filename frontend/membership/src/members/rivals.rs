@@ -8,9 +8,9 @@
 use std::time::Duration;
 
 use tercet_common::WorkerId;
-use tercet_common::detector::Verdict;
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::status::RefusedWorker;
+use tercet_monitoring::status::RefusedWorker;
+use tercet_ring::detector::Verdict;
 
 use super::{Entry, Members, RegisterError, Session};
 use crate::Soundness;

@@ -1,7 +1,7 @@
 //! Tests of the registry of workers. Times are given in whole seconds.
 
 use tercet_common::mutants::{Mutant, fails_without};
-use tercet_common::{Member, REPLICAS};
+use tercet_ring::{Member, REPLICAS};
 
 use super::*;
 

@@ -2,9 +2,10 @@
 //! too many voters or replicas are missing or have lost data, or the workers have rows without a ring configuration.
 //! Pure.
 
-use tercet_common::quorum::majority;
-use tercet_common::ring_config::Assignment;
-use tercet_common::{Member, PARTITIONS, RingConfig};
+use tercet_common::PARTITIONS;
+use tercet_ring::quorum::majority;
+use tercet_ring::ring_config::Assignment;
+use tercet_ring::{Member, RingConfig};
 
 use super::RingManager;
 use super::vetting::named;

@@ -2,8 +2,9 @@
 
 mod vetting;
 
-use tercet_common::detector::DetectorConfig;
-use tercet_common::{ClusterIdentity, Member, REPLICAS, UnixMillis};
+use tercet_common::UnixMillis;
+use tercet_ring::detector::DetectorConfig;
+use tercet_ring::{ClusterIdentity, Member, REPLICAS};
 
 use super::super::beat::Beat;
 use super::super::members::Members;

@@ -8,10 +8,11 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tercet_common::Epoch;
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::quorum::majority;
 use tercet_common::sync::HighWaterMark;
-use tercet_common::{ClusterIdentity, Epoch, Member, RingConfig};
+use tercet_ring::quorum::majority;
+use tercet_ring::{ClusterIdentity, Member, RingConfig};
 
 use super::{Known, RingManager};
 use crate::members::{Registered, Standing};

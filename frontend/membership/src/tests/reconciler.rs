@@ -1,9 +1,10 @@
 use std::time::Duration;
 
-use tercet_common::ring_config::Active;
-use tercet_common::shards::Tenure;
-use tercet_common::shards::plan::Stage;
-use tercet_common::{Database, Epoch, Incarnation, Member, RingConfig, WorkerId};
+use tercet_common::{Database, Epoch, Incarnation, WorkerId};
+use tercet_ring::ring_config::Active;
+use tercet_ring::shards::Tenure;
+use tercet_ring::shards::plan::Stage;
+use tercet_ring::{Member, RingConfig};
 
 use crate::reconciler::{Action, CLOSE_TIMEOUT, Ending, OwnTenure, Peer, Reconciler, Report, Situation};
 

@@ -22,7 +22,7 @@ pub use self::verdict::Verdict;
 pub(super) use self::verdict::command_id;
 
 /// A client's subscriptions: maps each channel name or pattern to a bit mask, with one bit for
-/// every [`tercet_hub::channels::Kind`] that it is subscribed as.
+/// every [`tercet_messaging::channels::Kind`] that it is subscribed as.
 pub type Subscriptions = BTreeMap<Bytes, u32>;
 
 /// The state of a client's connection while it moves between two gateways: its session and its

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use tercet_common::{Content, DataType, Database, Key, Partitions, UnixMillis};
+use tercet_changes::{Documents, Filter};
+use tercet_common::{Content, DataType, Database, Key, UnixMillis};
 use tercet_coordinator::{OpError, eviction};
-use tercet_hub::changes::{Documents, Filter};
+use tercet_ring::Partitions;
 
 use super::support::TestServer;
 use crate::testing::TestClient;

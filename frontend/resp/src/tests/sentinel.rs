@@ -1,7 +1,7 @@
 //! The separate Sentinel port, and what it allows without a login.
 
 use tercet_config::{Config, Secret};
-use tercet_hub::channels::Kind;
+use tercet_messaging::channels::Kind;
 use tercet_session::Session;
 use tercet_session::clients::{Peer, Port};
 use tercet_session::command::server::announce_switch;

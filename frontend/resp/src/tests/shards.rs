@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::poll;
-use tercet_common::{Database, Incarnation, Key, Partitions};
+use tercet_common::{Database, Incarnation, Key};
 use tercet_coordinator::gated::HANG;
 use tercet_coordinator::shards::{Neighbour, OwnShard, Router, ShardMap, ShardOwner, Shards};
 use tercet_coordinator::status::FrontendStatus;
 use tercet_coordinator::{Coordinator, OpError};
 use tercet_hub::Hub;
+use tercet_ring::Partitions;
 use tercet_session::gateway::Gateway;
 
 use super::cluster::frontend;

@@ -1,7 +1,8 @@
 //! The ring as a picture: partitions clockwise from the top, and one band for each copy.
 
-use tercet_common::{PARTITIONS, PartitionId, RingConfig};
+use tercet_common::{PARTITIONS, PartitionId};
 use tercet_coordinator::status::ClusterStatus;
+use tercet_ring::RingConfig;
 
 use super::status::color;
 use super::{Html, grouped, html};

@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use http::{HeaderMap, StatusCode};
 use serde::{Serialize, Serializer};
 use tercet_commands::Reply;
-use tercet_hub::inbox::Push;
+use tercet_messaging::inbox::Push;
 use tercet_session::Version;
 use tercet_session::budget::Reserved;
 use tercet_session::encode::{encode, message_words};

@@ -126,7 +126,7 @@ async fn without_a_recorder_there_are_no_metrics() {
 /// this binary count into it too, and this test can only look for growth.
 #[tokio::test]
 async fn requests_are_measured() {
-    let handle = tercet_common::metrics::install().unwrap();
+    let handle = tercet_monitoring::metrics::install().unwrap();
     let gateway = start_with("127.0.0.1:0", |_| {}, Some(handle)).await;
     let count = |page: &str, series: &str| {
         let line = page.lines().find(|line| line.starts_with(series));

@@ -19,8 +19,8 @@ use std::time::{Duration, Instant};
 
 use metrics::{Gauge, Histogram};
 use parking_lot::{Mutex, MutexGuard};
-use tercet_common::metrics as m;
 use tercet_coordinator::status::{Pressure, Resource};
+use tercet_monitoring::metrics as m;
 use tercet_scheduler::{Job, Scheduler};
 use tokio::sync::oneshot;
 

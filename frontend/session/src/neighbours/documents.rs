@@ -9,12 +9,13 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::{join_all, try_join_all};
 use tercet_commands::CommandError;
-use tercet_common::{Database, Partitions};
+use tercet_common::Database;
 use tercet_coordinator::OpError;
 use tercet_coordinator::shards::{Neighbour, ShardMap, ShardOwner, Shards};
 use tercet_core::transactions::names::Names;
 use tercet_proto::frontends::{self as wire, RefreshRequest, Stale};
 use tercet_proto::peer;
+use tercet_ring::Partitions;
 use tercet_runner::Failure;
 use tokio::time::{sleep, timeout, timeout_at};
 use tonic::Status;

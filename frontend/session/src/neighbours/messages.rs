@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tercet_commands::Message;
 use tercet_coordinator::shards::{Neighbour, Shards};
 use tercet_hub::Hub;
-use tercet_hub::outboxes::Outbox;
+use tercet_messaging::outboxes::Outbox;
 use tercet_proto::frontends::{PublishRequest, Published};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -82,8 +82,8 @@ impl Senders {
 
 #[cfg(test)]
 mod tests {
-    use tercet_hub::channels::Kind;
-    use tercet_hub::inbox::Inbox;
+    use tercet_messaging::channels::Kind;
+    use tercet_messaging::inbox::Inbox;
 
     use super::*;
 

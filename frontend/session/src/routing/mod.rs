@@ -12,9 +12,10 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use tercet_commands::CommandError;
 use tercet_common::key::hash_slot;
-use tercet_common::{Database, PartitionId, Partitions};
+use tercet_common::{Database, PartitionId};
 use tercet_coordinator::shards::{Destination, Neighbour, ShardGuard, ShardMap, Shards};
-use tercet_hub::channels::Kind;
+use tercet_messaging::channels::Kind;
+use tercet_ring::Partitions;
 use tercet_runner::{Failure, Pending};
 
 use self::slots::CROSSSLOT;

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use tercet_commands::CommandError;
-use tercet_common::Partitions;
 use tercet_common::key::hash_slot;
 use tercet_coordinator::Coordinator;
+use tercet_ring::Partitions;
 use tercet_scripts::Flags;
 
 use crate::command::table::Entry;

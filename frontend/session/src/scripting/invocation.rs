@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tercet_commands::{Args, CodeSource, CommandError, Flag, Property, Reply, parse_i64};
 use tercet_common::{Database, Key};
 use tercet_coordinator::Coordinator;
-use tercet_hub::activity::ACTIVITY;
+use tercet_monitoring::activity::ACTIVITY;
 use tercet_runner::atomic::Keys;
 use tercet_runner::program::{Halt, Program, Scope};
 use tercet_runner::{Failure, Pending, atomic};

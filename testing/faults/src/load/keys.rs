@@ -18,8 +18,8 @@ use parking_lot::Mutex;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use tercet_check::{Answer, Command, Operation};
-use tercet_common::shards::Partitions;
 use tercet_harness::layout::slot_of;
+use tercet_ring::shards::Partitions;
 
 use super::collections::Type;
 

@@ -4,11 +4,12 @@
 //! Input: one byte that picks the message, then its bytes.
 
 use prost::Message;
-use tercet_common::{Ballot, Promise, RingConfig, Row, VectorClock};
+use tercet_common::{Ballot, Promise, Row, VectorClock};
 use tercet_proto::convert::{
     partition_from_wire, reply_from_wire, reply_to_wire, request_from_wire, request_to_wire,
 };
 use tercet_proto::v1;
+use tercet_ring::RingConfig;
 
 pub(super) fn fuzz(input: &[u8]) {
     let [kind, bytes @ ..] = input else { return };

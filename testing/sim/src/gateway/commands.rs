@@ -5,8 +5,9 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, pending};
 use futures_util::{FutureExt, TryFutureExt};
 use tercet_commands::{Awaited, Call, Entry, KeyUse, Reply, Wait};
-use tercet_common::{Database, Databases, Partitions};
+use tercet_common::{Database, Databases};
 use tercet_coordinator::{Coordinator, OpError};
+use tercet_ring::Partitions;
 use tercet_runner::{Failure, blocking};
 
 use crate::client::ClientReply;

@@ -6,15 +6,16 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tercet_common::ring_config::Active;
-use tercet_common::shards::plan::Stage;
-use tercet_common::shards::{Shard, Tenure};
-use tercet_common::{Database, RingConfig};
+use tercet_common::Database;
 use tercet_membership::reconciler::{Action, OwnTenure, Reconciler, Situation};
+use tercet_ring::RingConfig;
+use tercet_ring::ring_config::Active;
+use tercet_ring::shards::plan::Stage;
+use tercet_ring::shards::{Shard, Tenure};
 
-use super::held::Phase;
 use super::milestones::Milestone;
 use super::reports::{Contact, Report};
+use super::tenure::Phase;
 use crate::agenda::Time;
 use crate::ring::Configuration;
 use crate::ring_manager::{RingManager, address};

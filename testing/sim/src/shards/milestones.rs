@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use tercet_common::shards::Shard;
-use tercet_common::shards::plan::Stage;
-use tercet_common::{Database, RingConfig};
+use tercet_common::Database;
+use tercet_ring::RingConfig;
+use tercet_ring::shards::Shard;
+use tercet_ring::shards::plan::Stage;
 
-use super::held::Phase;
+use super::tenure::Phase;
 use crate::world::World;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, clap::ValueEnum)]

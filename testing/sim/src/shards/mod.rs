@@ -12,7 +12,8 @@ pub(crate) mod milestones;
 pub(crate) mod reports;
 pub(crate) mod tenure;
 
-use tercet_common::{Incarnation, PartitionId, Partitions, RingConfig};
+use tercet_common::{Incarnation, PartitionId};
+use tercet_ring::{Partitions, RingConfig};
 
 use self::milestones::MilestoneLog;
 use crate::ring_manager::RingManager;

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tercet_common::RingConfig;
-use tercet_common::ring_config::Active;
-use tercet_common::shards::plan::Stage;
 use tercet_membership::reconciler::{self, Peer};
+use tercet_ring::RingConfig;
+use tercet_ring::ring_config::Active;
+use tercet_ring::shards::plan::Stage;
 
 use super::host::Host;
 use super::milestones::Milestone;

@@ -2,10 +2,10 @@
 //! as the reconciler asks. Tenures often skip the waits between these phases, so that the core's own rules must keep
 //! them safe.
 
-use tercet_common::shards::Shard;
-use tercet_common::shards::plan::Stage;
 use tercet_common::{Database, Incarnation};
 use tercet_membership::reconciler::Ending;
+use tercet_ring::shards::Shard;
+use tercet_ring::shards::plan::Stage;
 
 use super::milestones::Milestone;
 use crate::agenda::{SECOND, Time};

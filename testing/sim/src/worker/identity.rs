@@ -2,10 +2,10 @@
 //! uuid.
 
 use futures_util::FutureExt;
-use tercet_common::ring_proposer::Voter;
-use tercet_common::ring_register::RegisterState;
 use tercet_common::sync::{HighWaterMark, PeerProgress};
 use tercet_membership::beat::{Beat, Identity, Report};
+use tercet_ring::ring_proposer::Voter;
+use tercet_ring::ring_register::RegisterState;
 use tercet_worker::store::memory::Snapshot;
 use tercet_worker::store::{MemoryDisk, Store};
 

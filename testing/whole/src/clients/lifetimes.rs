@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
-use tercet_common::quorum::majority;
-use tercet_common::{Database, Key, REPLICAS, UnixMillis};
+use tercet_common::{Database, Key, UnixMillis};
+use tercet_ring::REPLICAS;
+use tercet_ring::quorum::majority;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::connection::{Reply, call_owner, spawn_with_timeout};

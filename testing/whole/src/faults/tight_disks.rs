@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tercet_common::ring::REPLICAS;
+use tercet_ring::ring::REPLICAS;
 use tokio::time::sleep;
 
 use super::{RECONNECT_TIME, order};

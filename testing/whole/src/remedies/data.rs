@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use tercet_common::symptom::Name;
 use tercet_common::{Content, Row};
+use tercet_monitoring::symptom::Name;
 use tokio::time::sleep;
 
 use super::drill::{Drill, FRONTENDS, Outcome, W1, W2};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tercet_common::symptom::Name;
+use tercet_monitoring::symptom::Name;
 use tokio::time::{Instant, sleep};
 
 use super::drill::{Drill, FRONTENDS, MINUTE, Outcome, W1, W2};

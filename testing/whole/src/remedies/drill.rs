@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tercet_common::WorkerId;
-use tercet_common::symptom::Name;
 use tercet_config::Config;
 use tercet_harness::status::Status;
+use tercet_monitoring::symptom::Name;
 use tercet_worker::Config as WorkerConfig;
 use tokio::time::{Instant, sleep, sleep_until};
 

@@ -1,6 +1,6 @@
 //! Drills for frontends that are missing, cut off, full or set up wrongly.
 
-use tercet_common::symptom::Name;
+use tercet_monitoring::symptom::Name;
 
 use super::drill::{Drill, FRONTENDS, Outcome};
 use crate::clients::connection::Connection;

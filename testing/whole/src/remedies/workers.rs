@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tercet_common::symptom::Name;
+use tercet_monitoring::symptom::Name;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use metrics::Gauge;
-use tercet_common::text;
+use tercet_settings::text;
 use tercet_tls::Tls;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;

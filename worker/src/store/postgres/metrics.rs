@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 
 use metrics::{Counter, Gauge, Histogram};
-use tercet_common::metrics::{
+use tercet_monitoring::metrics::{
     COMMIT_ROWS, COMMIT_SECONDS, COMMITS, DISK_FREE_BYTES, JOURNAL_SEQ, POOL_CONNECTIONS, POOL_WAIT_SECONDS,
     POSTGRES_CONNECTED, POSTGRES_READ_SECONDS, POSTGRES_RECONNECTS, REDO_APPLIED_ROWS, REDO_BYTES, REDO_ROWS,
 };

@@ -72,9 +72,9 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
-use tercet_common::symptom::Symptom;
 use tercet_common::sync::{Changes, DigestEntry, PeerProgress};
 use tercet_common::{Body, KeyHash, PartitionId, Piece, Promise, Row, UnixMillis};
+use tercet_monitoring::symptom::Symptom;
 use tercet_scheduler::Scheduler;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinHandle;

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tercet_common::symptom::{BackgroundWork, Name, Symptom};
+use tercet_monitoring::symptom::{BackgroundWork, Name, Symptom};
 use tokio::sync::Notify;
 use tokio_postgres::Client;
 

@@ -4,7 +4,7 @@
 //! plan ─▶ hold and drain the partitions ─▶ decide the configuration ─▶ cores take it ─▶ copy ─▶ plan …
 //! ```
 //!
-//! `tercet_common::ring_change` plans the next step, the ring register decides it, and joining replicas
+//! `tercet_ring::ring_change` plans the next step, the ring register decides it, and joining replicas
 //! copy (`tasks`). Progress is not stored: after a frontend restart the copies run again, but send
 //! little.
 
@@ -12,14 +12,15 @@ use std::mem::Discriminant;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tercet_common::ring_change::{self, Change, ChangeKind, Decision, Planner, Sighting, Situation, Wait};
-use tercet_common::{PartitionId, RingConfig};
+use tercet_common::PartitionId;
 use tercet_coordinator::DrainError;
 use tercet_healing::copy::Copied;
 use tercet_links::link::Target;
 use tercet_membership::sightings::{Sightings, retirable};
 use tercet_membership::{Embedded, MembersView, MembershipHandle, Seen, Standing, WorkerView};
 use tercet_os::fail_stop::vital;
+use tercet_ring::RingConfig;
+use tercet_ring::ring_change::{self, Change, ChangeKind, Decision, Planner, Sighting, Situation, Wait};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;

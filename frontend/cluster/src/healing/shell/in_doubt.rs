@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
-use tercet_common::{Body, Key, PartitionId, Partitions, ReplicaReply, ReplicaRequest};
+use tercet_common::{Body, Key, PartitionId, ReplicaReply, ReplicaRequest};
 use tercet_coordinator::OpError;
 use tercet_coordinator::engine::Settling;
 use tercet_core::{Core, WorkerIx};
@@ -17,6 +17,7 @@ use tercet_healing::Unanswered;
 use tercet_healing::compare::Compared;
 use tercet_healing::in_doubt::{self, Owner};
 use tercet_healing::instruments::Instruments;
+use tercet_ring::Partitions;
 use tercet_scheduler::{Backlog, Job};
 use tokio::task::JoinSet;
 

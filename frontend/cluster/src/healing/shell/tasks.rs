@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use tercet_common::sync::PeerProgress;
-use tercet_common::{Epoch, PARTITIONS, PartitionId, Partitions, SyncRequest, UnixMillis};
+use tercet_common::{Epoch, PARTITIONS, PartitionId, SyncRequest, UnixMillis};
 use tercet_coordinator::scrub::Findings;
 use tercet_coordinator::status::HealingStatus;
 use tercet_core::{WorkerIx, put_life};
@@ -23,6 +23,7 @@ use tercet_healing::scrub::{self, Scrubbed};
 use tercet_healing::tombstones::Selection;
 use tercet_healing::{HealError, Peers};
 use tercet_membership::{MembersView, Seen};
+use tercet_ring::Partitions;
 use tokio::task::JoinSet;
 
 use super::jobs::{self, job_of};

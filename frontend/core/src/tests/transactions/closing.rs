@@ -1,6 +1,7 @@
 //! Closing a log, so that another one can take its keys; and the keys of other shards.
 
-use tercet_common::{PartitionId, Partitions};
+use tercet_common::PartitionId;
+use tercet_ring::Partitions;
 
 use super::super::world::Recorded;
 use super::*;

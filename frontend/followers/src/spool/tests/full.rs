@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 
 use tercet_common::Row;
-use tercet_hub::size_limit::ShortDisk;
+use tercet_maxmemory::size_limit::ShortDisk;
 
 use super::*;
 

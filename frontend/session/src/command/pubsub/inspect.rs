@@ -3,7 +3,7 @@
 use tercet_commands::glob::glob_match;
 use tercet_commands::{Args, CommandError, Flag, Keys, Reply, Syntax, Tips, wrong_subcommand_arity};
 use tercet_coordinator::Coordinator;
-use tercet_hub::channels::Kind;
+use tercet_messaging::channels::Kind;
 use tercet_runner::Pending;
 
 use super::{PUBLISH, check_name};

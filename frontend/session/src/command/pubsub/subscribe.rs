@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tercet_commands::{Args, CommandError, Flag, KeyFlags, KeySpec, Keys, Property, Reply, Syntax, Tips};
 use tercet_hub::Hub;
-use tercet_hub::channels::{Kind, Subscriptions};
-use tercet_hub::inbox::{Inbox, Push};
+use tercet_messaging::channels::{Kind, Subscriptions};
+use tercet_messaging::inbox::{Inbox, Push};
 use tercet_runner::Pending;
 
 use super::{PUBLISH, check_name};

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use tercet_common::symptom::Name;
+use tercet_monitoring::symptom::Name;
 
 use super::super::Monitor;
 use super::*;

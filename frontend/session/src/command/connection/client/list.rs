@@ -4,8 +4,8 @@ use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
 use tercet_commands::{Args, CommandError, Keys, Reply, Syntax, Tips, parse_i64, quoted};
-use tercet_hub::channels::Kind;
-use tercet_hub::tracking::{Mode, Tracker};
+use tercet_messaging::channels::Kind;
+use tercet_messaging::tracking::{Mode, Tracker};
 use tercet_runner::Pending;
 
 use super::super::ROW;

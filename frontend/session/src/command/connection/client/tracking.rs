@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tercet_commands::{Args, CommandError, Keys, Reply, Syntax, Tips, quoted};
-use tercet_hub::inbox::Inbox;
-use tercet_hub::tracking::{Mode, Prefixes, Tracker};
+use tercet_messaging::inbox::Inbox;
+use tercet_messaging::tracking::{Mode, Prefixes, Tracker};
 use tercet_runner::Pending;
 
 use super::super::ROW;

@@ -10,7 +10,7 @@ use tercet_coordinator::KeyCounts;
 use tercet_coordinator::replication::{AbsentSite, FollowerStatus};
 use tercet_coordinator::status::ClusterStatus;
 use tercet_followers::Overview;
-use tercet_hub::channels::Kind;
+use tercet_messaging::channels::Kind;
 
 use super::super::config;
 use super::process;

@@ -1,0 +1,7 @@
+//! What frontends and workers tell operators about themselves: metrics, symptoms, background jobs and status.
+
+pub mod activity;
+pub mod jobs;
+pub mod metrics;
+pub mod status;
+pub mod symptom;

@@ -1,0 +1,91 @@
+//! Cluster identities, which distinguish clusters that have the same name, secret and addresses. See
+//! `docs/protocol/machines.md#cluster-identity`.
+
+use std::fmt;
+use std::str::FromStr;
+
+use crate::RingConfig;
+
+/// The random number that identifies a cluster. It is drawn when the cluster is founded or recovered, and is part of
+/// every ring configuration from then on.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct ClusterIdentity(pub u64);
+
+impl fmt::Display for ClusterIdentity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+impl FromStr for ClusterIdentity {
+    type Err = std::num::ParseIntError;
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        u64::from_str_radix(text, 16).map(Self)
+    }
+}
+
+impl RingConfig {
+    /// Whether both configurations can be links of one cluster's chain.
+    ///
+    /// A cluster of release 0.4 or earlier has no identity until it is upgraded. Its configurations are
+    /// recognised by a worker that both name, since the uuids of workers are random too.
+    pub fn is_same_cluster(&self, other: &Self) -> bool {
+        let (earlier, later) = if self.epoch <= other.epoch { (self, other) } else { (other, self) };
+        match (earlier.identity, later.identity) {
+            (Some(one), Some(other)) => one == other,
+            // A cluster never loses its identity.
+            (Some(_), None) => false,
+            (None, Some(_)) if earlier.epoch == later.epoch => false,
+            (None, _) => earlier.has_member_in(later),
+        }
+    }
+
+    fn has_member_in(&self, later: &Self) -> bool {
+        // The first builds of release 0.1 stored no uuids at all.
+        let has_uuids = self.members.iter().any(|member| !member.uuid.is_empty());
+        let mut telling = self.members.iter().filter(|member| !has_uuids || !member.uuid.is_empty());
+        telling.any(|member| later.members.iter().any(|other| member.is(&other.id, &other.uuid)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Member;
+    use tercet_common::{Epoch, WorkerId};
+
+    /// Builds the configuration with this number and cluster identity. Each letter of `uuids` is the uuid of one of
+    /// the workers w0, w1 and so on, and a dash stands for a worker without one.
+    fn config(number: u64, identity: Option<u64>, uuids: &str) -> RingConfig {
+        let member = |(nth, uuid): (usize, char)| Member {
+            uuid: uuid.to_string().replace('-', ""),
+            ..Member::named(WorkerId::new(&format!("w{nth}")).unwrap(), 1, "")
+        };
+        let members = uuids.chars().enumerate().map(member).collect();
+        let config = RingConfig::new("tercet", Epoch(number), 3, members).unwrap();
+        RingConfig { identity: identity.map(ClusterIdentity), ..config }
+    }
+
+    #[test]
+    fn clusters_are_told_apart_by_identity_or_else_by_their_workers() {
+        let cases = [
+            (config(1, Some(7), "abc"), config(9, Some(7), "xyz"), true),
+            (config(1, Some(7), "abc"), config(9, Some(8), "abc"), false),
+            (config(1, Some(7), "abc"), config(9, None, "abc"), false),
+            (config(9, Some(7), "abc"), config(9, None, "abc"), false),
+            (config(1, None, "abc"), config(9, Some(7), "ayz"), true),
+            (config(1, None, "abc"), config(9, Some(7), "xyz"), false),
+            (config(1, None, "abc"), config(9, None, "xyc"), true),
+            (config(1, None, "ab-"), config(9, None, "xyz"), false),
+            (config(1, None, "abc"), config(9, None, "xy-"), false),
+            (config(1, None, "---"), config(2, None, "xyz"), true),
+        ];
+        for (nth, (one, other, expected)) in cases.iter().enumerate() {
+            assert_eq!(
+                [one.is_same_cluster(other), other.is_same_cluster(one)],
+                [*expected; 2],
+                "case {nth}"
+            );
+        }
+    }
+}

@@ -1,0 +1,291 @@
+//! Client-side caching: which client may have cached which key.
+//!
+//! As in Redis, keys are tracked by name, whatever their database. An invalidation too many costs
+//! a client one read, and one too few leaves it with a wrong value: in doubt, invalidate.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+use smallvec::SmallVec;
+use tercet_common::Key;
+use tercet_common::memory::MemoryLimits;
+
+use crate::inbox::{Inbox, Push};
+
+/// The default of `tracking-table-max-keys`.
+const KEYS_MAX: usize = 1_000_000;
+/// A tracked key's overhead beside its name and its readers, roughly.
+const KEY_OVERHEAD_BYTES: usize = 96;
+
+/// The mode of CLIENT TRACKING, which selects the keys for which a client gets invalidations.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Mode {
+    /// The client gets invalidations for the keys that it has read.
+    Default,
+    /// The client gets invalidations for the keys that it has read right after CLIENT CACHING YES.
+    OptIn,
+    /// The client gets invalidations for the keys that it has read, except right after CLIENT CACHING NO.
+    OptOut,
+    /// The client gets invalidations for all keys that start with one of its prefixes.
+    Broadcast,
+}
+
+/// A client that has tracking on.
+#[derive(Clone)]
+pub struct Tracker {
+    pub inbox: Arc<Inbox>,
+    /// The inbox of the client that receives the invalidations in place of the tracking client, if REDIRECT
+    /// was given.
+    pub redirect: Option<Arc<Inbox>>,
+    pub mode: Mode,
+    /// Whether the client gets no invalidations for its own writes, as NOLOOP asks.
+    pub no_loop: bool,
+    pub prefixes: Prefixes,
+}
+
+impl Tracker {
+    pub fn is_redirect_broken(&self) -> bool {
+        self.redirect.as_ref().is_some_and(|target| target.is_closed())
+    }
+
+    fn ignores(&self, writer: Option<u64>) -> bool {
+        self.no_loop && writer == Some(self.inbox.id)
+    }
+
+    pub fn send(&self, push: Arc<Push>) {
+        match &self.redirect {
+            Some(target) if target.is_closed() => self.inbox.push(Arc::new(Push::RedirectBroken(target.id))),
+            Some(target) => target.push(push),
+            None => self.inbox.push(push),
+        }
+    }
+
+    /// Sends one invalidation for each prefix that some of the keys have.
+    fn broadcast<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
+        let mut by_prefix = BTreeMap::<_, Vec<Bytes>>::new();
+        for key in keys {
+            if let Some(prefix) = self.prefixes.of(key) {
+                by_prefix.entry(prefix).or_default().push(Bytes::copy_from_slice(key));
+            }
+        }
+        by_prefix.into_values().for_each(|keys| self.send(Arc::new(Push::Invalidate(keys))));
+    }
+}
+
+/// The key prefixes of a client that tracks in broadcast mode. None of them starts with another.
+#[derive(Clone, Default)]
+pub struct Prefixes(BTreeSet<Bytes>);
+
+impl Prefixes {
+    /// Adds a prefix, or returns the one that it overlaps with.
+    pub fn insert(&mut self, prefix: &[u8]) -> Result<(), Bytes> {
+        let next = self.0.range::<[u8], _>((Excluded(prefix), Unbounded)).next();
+        if let Some(other) = self.of(prefix).or(next.filter(|next| next.starts_with(prefix))) {
+            return Err(other.clone());
+        }
+        self.0.insert(Bytes::copy_from_slice(prefix));
+        Ok(())
+    }
+
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &Bytes> {
+        self.0.iter()
+    }
+
+    /// Returns the prefix with which a key starts, if any. As no two prefixes overlap, it can only be the one
+    /// sorted just before the key.
+    fn of(&self, key: &[u8]) -> Option<&Bytes> {
+        self.0
+            .range::<[u8], _>((Unbounded, Included(key)))
+            .next_back()
+            .filter(|prefix| key.starts_with(prefix))
+    }
+}
+
+/// The statistics of client-side caching that INFO reports.
+#[derive(Clone, Copy, Debug)]
+pub struct Totals {
+    pub clients: usize,
+    pub keys: usize,
+    /// The number of pairs of a tracked key and a client that has read it.
+    pub items: usize,
+    pub prefixes: usize,
+    pub bytes: usize,
+}
+
+#[derive(Default)]
+struct Table {
+    trackers: HashMap<u64, Arc<Tracker>>,
+    /// The trackers in broadcast mode, by client id. They are in `trackers` too.
+    broadcasts: BTreeMap<u64, Arc<Tracker>>,
+    /// The sorted ids of the clients that may have cached each key. Ids of clients that have stopped tracking
+    /// are removed lazily.
+    readers: BTreeMap<Bytes, SmallVec<[u64; 2]>>,
+    items: usize,
+    key_bytes: usize,
+    /// The most keys that are tracked (`tracking-table-max-keys`), or 0 for no limit.
+    keys_max: usize,
+    /// The most memory for the table, in bytes, whatever `keys_max` allows.
+    bytes_max: usize,
+}
+
+impl Table {
+    fn remember(&mut self, id: u64, key: &[u8]) {
+        let readers = self.readers.entry(Bytes::copy_from_slice(key)).or_insert_with(|| {
+            self.key_bytes += key.len() + KEY_OVERHEAD_BYTES;
+            SmallVec::new()
+        });
+        let Err(at) = readers.binary_search(&id) else { return };
+        self.items -= readers.len();
+        readers.insert(at, id);
+        if readers.len() > 2 * self.trackers.len() {
+            readers.retain(|id| self.trackers.contains_key(id));
+        }
+        self.items += readers.len();
+    }
+
+    fn invalidate(&mut self, key: &[u8], writer: Option<u64>) {
+        let Some((name, readers)) = self.readers.remove_entry(key) else { return };
+        self.items -= readers.len();
+        self.key_bytes -= key.len() + KEY_OVERHEAD_BYTES;
+        let push = Arc::new(Push::Invalidate(vec![name]));
+        for id in readers {
+            match self.trackers.get(&id) {
+                // The writer keeps a value in its cache, so it has to hear of the next write.
+                Some(tracker) if tracker.ignores(writer) => self.remember(id, key),
+                Some(tracker) if tracker.mode != Mode::Broadcast => tracker.send(push.clone()),
+                _ => {}
+            }
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        self.key_bytes + self.items * size_of::<u64>()
+    }
+
+    /// Invalidates keys until the table is within its limits. It takes those sorted after the
+    /// newest key, which spreads evictions the way reads are spread.
+    fn evict(&mut self, newest: &[u8]) {
+        while self.bytes() > self.bytes_max || self.keys_max > 0 && self.readers.len() > self.keys_max {
+            let after = self.readers.range::<[u8], _>((Excluded(newest), Unbounded));
+            let Some(victim) = after.chain(&self.readers).next().map(|(key, _)| key.clone()) else { return };
+            self.invalidate(&victim, None);
+        }
+    }
+
+    fn forget_keys(&mut self) {
+        (self.readers, self.items, self.key_bytes) = Default::default();
+    }
+}
+
+/// The state of client-side caching: the clients that have tracking on, and the keys that each may have
+/// cached.
+pub struct Tracking {
+    /// Whether any client has tracking on. Otherwise a write takes no lock here.
+    is_active: AtomicBool,
+    table: Mutex<Table>,
+}
+
+impl Default for Tracking {
+    fn default() -> Self {
+        Self {
+            is_active: false.into(),
+            table: Mutex::new(Table {
+                keys_max: KEYS_MAX,
+                bytes_max: MemoryLimits::default().table_bytes,
+                ..Table::default()
+            }),
+        }
+    }
+}
+
+impl Tracking {
+    /// Turns tracking on for a client, or replaces its options.
+    pub fn start(&self, tracker: Tracker) {
+        let (id, tracker) = (tracker.inbox.id, Arc::new(tracker));
+        let mut table = self.table.lock();
+        if tracker.mode == Mode::Broadcast {
+            table.broadcasts.insert(id, tracker.clone());
+        }
+        table.trackers.insert(id, tracker);
+        self.is_active.store(true, Ordering::SeqCst);
+    }
+
+    pub fn stop(&self, id: u64) {
+        let mut table = self.table.lock();
+        table.trackers.remove(&id);
+        table.broadcasts.remove(&id);
+        if table.trackers.is_empty() {
+            table.forget_keys();
+            self.is_active.store(false, Ordering::SeqCst);
+        }
+    }
+
+    pub fn is_active(&self) -> bool {
+        self.is_active.load(Ordering::SeqCst)
+    }
+
+    pub fn tracker(&self, id: u64) -> Option<Arc<Tracker>> {
+        self.table.lock().trackers.get(&id).cloned()
+    }
+
+    pub fn remember<'a>(&self, id: u64, keys: impl Iterator<Item = &'a Key>) {
+        let mut table = self.table.lock();
+        for key in keys {
+            table.remember(id, key.as_bytes());
+            table.evict(key.as_bytes());
+        }
+    }
+
+    /// Tells clients that these keys may have changed. `writer` is the client that wrote them.
+    pub fn invalidate(&self, keys: &[Key], writer: Option<u64>) {
+        if keys.is_empty() || !self.is_active() {
+            return;
+        }
+        let names = || keys.iter().filter(|key| !key.database().is_hidden()).map(Key::as_bytes);
+        let mut table = self.table.lock();
+        names().for_each(|name| table.invalidate(name, writer));
+        for tracker in table.broadcasts.values().filter(|tracker| !tracker.ignores(writer)) {
+            tracker.broadcast(names());
+        }
+    }
+
+    /// Tells all clients to empty their caches.
+    pub fn invalidate_all(&self) {
+        let mut table = self.table.lock();
+        table.forget_keys();
+        let push = Arc::new(Push::InvalidateAll);
+        table.trackers.values().for_each(|tracker| tracker.send(push.clone()));
+    }
+
+    pub fn keys_max(&self) -> usize {
+        self.table.lock().keys_max
+    }
+
+    pub fn set_keys_max(&self, keys_max: usize) {
+        let mut table = self.table.lock();
+        table.keys_max = keys_max;
+        table.evict(&[]);
+    }
+
+    pub fn limit_bytes(&self, bytes_max: usize) {
+        self.table.lock().bytes_max = bytes_max;
+    }
+
+    pub fn totals(&self) -> Totals {
+        let table = self.table.lock();
+        let prefixes: BTreeSet<_> =
+            table.broadcasts.values().flat_map(|tracker| tracker.prefixes.iter()).collect();
+        Totals {
+            clients: table.trackers.len(),
+            keys: table.readers.len(),
+            items: table.items,
+            prefixes: prefixes.len(),
+            bytes: table.bytes(),
+        }
+    }
+}
