@@ -612,7 +612,7 @@ impl Engine {
             let mut backoff = reopen_backoff();
             while let Err(error) = self.open().await {
                 if self.health.reopening.lock().replace(error.clone()).as_ref() == Some(&error) {
-                    debug!(%error, attempts = backoff.attempts(), "the store cannot be opened yet");
+                    debug!(%error, "the store cannot be opened yet");
                 } else {
                     warn!(%error, "the store cannot be opened");
                 }
@@ -739,5 +739,5 @@ fn failure<T>(outcome: &Result<T, StoreError>) -> Option<&StoreError> {
 /// to spare a struggling database.
 fn reopen_backoff() -> Backoff {
     let policy = BackoffPolicy::new(Duration::from_millis(50), Duration::from_secs(5), 0.5);
-    policy.expect("constants in order").start(rand::random())
+    policy.start(rand::random())
 }

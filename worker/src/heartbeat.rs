@@ -203,7 +203,7 @@ impl Streams {
     pub(crate) async fn beat(self, frontend: Endpoint) {
         let name = frontend.uri().to_string();
         let policy = BackoffPolicy::new(Duration::from_millis(50), RECONNECT_WAIT_MAX, 0.5);
-        let mut backoff = policy.expect("constants in order").start(rand::random());
+        let mut backoff = policy.start(rand::random());
         let mut reported = None;
         loop {
             let mut registered = false;

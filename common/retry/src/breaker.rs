@@ -58,7 +58,7 @@ enum State {
 }
 
 /// The circuit breaker for one worker, which stops requests to that worker while it keeps failing.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Breaker {
     failures_to_open: u32,
     probe_timeout: Duration,
@@ -145,7 +145,7 @@ mod tests {
 
     /// Creates a breaker that opens after 3 failures, and then waits 100, 200, 400 and 400 ms, without jitter.
     fn breaker() -> Breaker {
-        let backoff = BackoffPolicy::new(ms(100), ms(400), 0.0).unwrap();
+        let backoff = BackoffPolicy::new(ms(100), ms(400), 0.0);
         Breaker::new(BreakerConfig { failures_to_open: 3, backoff, probe_timeout: ms(500) }, 1)
     }
 

@@ -146,8 +146,7 @@ impl Proposer {
     /// workers have none. With `None`, only configurations that workers know are used. `grace` is how long a majority
     /// of the first configuration's members waits for the others.
     pub fn new(incarnation: Incarnation, bootstrap: Option<Arc<RingConfig>>, grace: Duration) -> Self {
-        let waits = BackoffPolicy::new(Duration::from_millis(20), Duration::from_secs(1), 0.8)
-            .expect("constants in range");
+        let waits = BackoffPolicy::new(Duration::from_millis(20), Duration::from_secs(1), 0.8);
         Self {
             incarnation,
             bootstrap: bootstrap.map(Electorate::of),

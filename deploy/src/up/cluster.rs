@@ -559,7 +559,7 @@ fn frontend(factory: &PartFactory, index: usize) -> Spec {
 }
 
 fn pauses() -> BackoffPolicy {
-    BackoffPolicy::new(PAUSES.0, PAUSES.1, 0.2).expect("constants in range")
+    BackoffPolicy::new(PAUSES.0, PAUSES.1, 0.2)
 }
 
 fn flag(key: &str, value: impl std::fmt::Display) -> String {

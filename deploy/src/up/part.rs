@@ -594,7 +594,7 @@ mod tests {
             probe: Probe::Database(ServerPaths { data: dir.to_owned(), socket: dir.join("socket") }),
             start_deadline: Duration::from_secs(60),
             stop: STOP,
-            pauses: BackoffPolicy::new(Duration::from_millis(1), Duration::from_millis(8), 0.0).unwrap(),
+            pauses: BackoffPolicy::new(Duration::from_millis(1), Duration::from_millis(8), 0.0),
         }
     }
 

@@ -2,7 +2,6 @@
 //! invalidations of client-side caches. It also passes the write's change of size to the estimate for `maxmemory`.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use smallvec::SmallVec;
 use tercet_commands::{Event, Notice, Server};

@@ -554,7 +554,7 @@ fn client(channel: Channel) -> ReplicaClient<Channel> {
 }
 
 fn backoff(min: Duration, max: Duration) -> BackoffPolicy {
-    BackoffPolicy::new(min, max, 0.3).expect("constants in range")
+    BackoffPolicy::new(min, max, 0.3)
 }
 
 /// Waits for an address. Returns `None` if the sender is gone.

@@ -212,7 +212,7 @@ pub(crate) async fn start_with(
 
 fn retry_policy() -> BackoffPolicy {
     let (min, max) = (Duration::from_millis(200), Duration::from_secs(5));
-    BackoffPolicy::new(min, max, 0.3).expect("constants in range")
+    BackoffPolicy::new(min, max, 0.3)
 }
 
 async fn serve(shared: Arc<Shared>, listener: TcpListener, tls: Option<Tls>, routes: Routes) {

@@ -1,9 +1,10 @@
 //! LATENCY: spikes over a threshold, and a distribution per command.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
+use histogram::{AtomicHistogram, Bucket};
 use parking_lot::Mutex;
 
 /// Samples kept per event, as in Redis.
@@ -75,84 +76,58 @@ impl Monitor {
     }
 }
 
-/// The number of bins in a latency histogram: four for each power of two below 2^40 µs (12 days).
-/// So a percentile is accurate to 25 %.
-const BINS: usize = 4 * 40;
+/// A histogram counts durations below 2 to this power, in microseconds (12 days). Longer ones go into its last bin.
+const POWER_MAX: u8 = 40;
 
-/// Durations counted in bins of growing width.
-pub struct Histogram([AtomicU64; BINS]);
+/// Durations counted in four bins for each power of two. So a percentile is accurate to 25 %.
+pub struct Histogram(AtomicHistogram);
 
 impl Default for Histogram {
     fn default() -> Self {
-        Self([const { AtomicU64::new(0) }; BINS])
+        Self(AtomicHistogram::new(2, POWER_MAX).expect("constants in range"))
     }
 }
 
 impl Histogram {
     pub fn record(&self, took: Duration) {
-        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        self.0[bin(micros)].fetch_add(1, Ordering::Relaxed);
+        let micros = took.as_micros().clamp(1, (1 << POWER_MAX) - 1) as u64;
+        self.0.increment(micros).expect("the duration is clamped to the range");
+    }
+
+    fn filled_bins(&self) -> impl Iterator<Item = Bucket> {
+        self.0.load().iter().filter(|bin| bin.count() > 0).collect::<Vec<_>>().into_iter()
     }
 
     pub fn count(&self) -> u64 {
-        self.0.iter().map(|bin| bin.load(Ordering::Relaxed)).sum()
+        self.filled_bins().map(|bin| bin.count()).sum()
     }
 
     /// Returns a percentile of the durations, in microseconds: the upper bound of the bin that contains it. `share`
     /// is from 0 to 1, such as 0.99 for the 99th percentile.
     pub fn percentile(&self, share: f64) -> u64 {
-        let rank = ((self.count() as f64 * share).ceil() as u64).max(1);
-        let mut seen = 0;
-        for (at, bin) in self.0.iter().enumerate() {
-            seen += bin.load(Ordering::Relaxed);
-            if seen >= rank {
-                return upper_bound(at);
-            }
-        }
-        0
+        self.0.load().quantile_bucket(share).ok().flatten().map_or(0, |bin| bin.end())
     }
 
     /// Returns the cumulative distribution: pairs of a power of two in microseconds and the number
     /// of durations below it. A bound that adds no duration is left out.
     pub fn cumulative(&self) -> Vec<(u64, u64)> {
-        let (mut seen, mut shown, mut out) = (0, 0, Vec::new());
-        for (at, bin) in self.0.iter().enumerate() {
-            seen += bin.load(Ordering::Relaxed);
-            if at % 4 == 3 && seen > shown {
-                out.push((upper_bound(at) + 1, seen));
-                shown = seen;
-            }
+        let (mut seen, mut below) = (0, BTreeMap::new());
+        for bin in self.filled_bins() {
+            seen += bin.count();
+            below.insert((bin.end() + 1).next_power_of_two(), seen);
         }
-        out
+        below.into_iter().collect()
     }
 
     /// The middle of each bin that is not empty, in microseconds, with the number of durations in the bin.
     /// The middle is within an eighth of each of those durations.
     pub fn bins(&self) -> impl Iterator<Item = (u64, u64)> {
-        let middle = |bin: usize| ((9 + 2 * (bin as u64 % 4)) << (bin / 4)) / 8;
-        let counts = self.0.iter().map(|bin| bin.load(Ordering::Relaxed)).enumerate();
-        counts.filter(|(_, count)| *count > 0).map(move |(bin, count)| (middle(bin), count))
+        self.filled_bins().map(|bin| (bin.start().midpoint(bin.end() + 1), bin.count()))
     }
 
     pub fn clear(&self) {
-        for bin in &self.0 {
-            bin.store(0, Ordering::Relaxed);
-        }
+        self.0.drain();
     }
-}
-
-/// Returns the histogram bin of a duration in microseconds. The two bits after its leading one
-/// choose among the four bins of a power of two.
-fn bin(micros: u64) -> usize {
-    let micros = micros.max(1);
-    let power = micros.ilog2();
-    let quarter = if power >= 2 { (micros >> (power - 2)) & 3 } else { (micros << (2 - power)) & 3 };
-    (power as usize * 4 + usize::try_from(quarter).unwrap_or(0)).min(BINS - 1)
-}
-
-fn upper_bound(bin: usize) -> u64 {
-    let (power, quarter) = (bin / 4, bin as u64 % 4);
-    ((5 + quarter) << power).div_ceil(4) - 1
 }
 
 #[cfg(test)]
@@ -179,13 +154,12 @@ mod tests {
     }
 
     #[test]
-    fn every_duration_is_in_its_bin() {
-        for micros in (0..4_096).chain((12..40).map(|p| 1 << p)) {
-            let bin = bin(micros);
-            assert!(micros.max(1) <= upper_bound(bin), "{micros}");
-            assert!(bin == 0 || micros > upper_bound(bin - 1) || micros < 4, "{micros}");
-        }
-        assert_eq!(bin(u64::MAX), BINS - 1);
+    fn durations_beyond_the_range_go_into_the_outer_bins() {
+        let histogram = Histogram::default();
+        histogram.record(Duration::ZERO);
+        histogram.record(Duration::MAX);
+        assert_eq!(histogram.cumulative(), [(2, 1), (1 << POWER_MAX, 2)]);
+        assert_eq!(histogram.percentile(0.0), 1);
     }
 
     #[test]

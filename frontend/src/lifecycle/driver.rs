@@ -316,7 +316,7 @@ impl Driver {
             failure: None,
             is_trusted: !ring.is_sharded(),
         });
-        let held = self.held.values().map(|held| reconciler::TenureHandle {
+        let held = self.held.values().map(|held| reconciler::OwnTenure {
             shard: held.shard.clone(),
             is_stuck: held.watchdog.is_stuck(),
             database: held.coordinator.numbering().stored(Database::ZERO),

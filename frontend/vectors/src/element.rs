@@ -1,5 +1,7 @@
 //! The number formats of a vector's components. All are little-endian.
 
+use half::{bf16, f16};
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Element {
     Float32,
@@ -23,29 +25,22 @@ impl Element {
         match self {
             Self::Float32 => out.extend((number as f32).to_le_bytes()),
             Self::Float64 => out.extend(number.to_le_bytes()),
-            Self::Float16 => out.extend(narrow(number, 10).to_le_bytes()),
-            Self::BFloat16 => out.extend(narrow(number, 7).to_le_bytes()),
+            Self::Float16 => out.extend(f16::from_f32(round_to_odd(number)).to_le_bytes()),
+            Self::BFloat16 => out.extend(bf16::from_f32(round_to_odd(number)).to_le_bytes()),
         }
     }
 }
 
-/// Rounds `number` to a 16-bit IEEE 754 format with `fraction_bits` bits of fraction, with ties to even, and
-/// returns its bits.
-fn narrow(number: f64, fraction_bits: u32) -> u16 {
-    let infinity = 0x7fff >> fraction_bits << fraction_bits;
-    if number.is_nan() {
-        return 0x7fff;
-    }
-    let bias: i64 = (1 << (14 - fraction_bits)) - 1;
-    let exponent = ((number.abs().to_bits() >> 52) as i64 - 1023).clamp(1 - bias, bias);
-    let last_place = f64::from_bits(((exponent - i64::from(fraction_bits) + 1023) as u64) << 52);
-    let significand = (number.abs() / last_place).round_ties_even() as u16;
-    // The significand's leading bit, which subnormal numbers lack, carries into the exponent.
-    let magnitude = significand.saturating_add(((exponent + bias - 1) as u16) << fraction_bits);
-    u16::from(number.is_sign_negative()) << 15 | magnitude.min(infinity)
+/// Truncates `number` to single precision, and sets the last bit if anything was cut off. Rounding the result to 16 bits
+/// then equals rounding `number` itself, which `half` gets wrong just beside a tie.
+fn round_to_odd(number: f64) -> f32 {
+    let nearest = number as f32;
+    let truncated = nearest.to_bits() - u32::from(f64::from(nearest).abs() > number.abs());
+    f32::from_bits(truncated | u32::from(f64::from(nearest) != number))
 }
 
-/// Decodes a little-endian half-precision float. The code is simple enough for the compiler to vectorize.
+/// Decodes a little-endian half-precision float. Unlike the code of `half`, this is simple enough for the compiler to
+/// vectorize.
 #[inline(always)]
 pub(crate) fn decode_float16(bytes: [u8; 2]) -> f32 {
     const SMALLEST: f32 = 1.0 / (1 << 24) as f32;
@@ -66,26 +61,35 @@ pub(crate) fn decode_bfloat16(bytes: [u8; 2]) -> f32 {
 mod tests {
     use super::*;
 
-    fn check_every_value(fraction_bits: u32, decode: fn([u8; 2]) -> f32) {
+    fn narrow(number: f64, element: Element) -> u16 {
+        let mut bytes = Vec::new();
+        element.encode(number, &mut bytes);
+        u16::from_le_bytes(bytes.try_into().unwrap())
+    }
+
+    fn check_every_value(element: Element, decode: fn([u8; 2]) -> f32) {
         let value = |bits: u16| f64::from(decode(bits.to_le_bytes()));
         for bits in (0..u16::MAX).filter(|bits| !value(*bits).is_nan()) {
-            assert_eq!(narrow(value(bits), fraction_bits), bits);
+            assert_eq!(narrow(value(bits), element), bits);
             let tie = value(bits).midpoint(value(bits + 1));
             if tie.is_finite() {
-                assert_eq!(narrow(tie * (1.0 - 1e-12), fraction_bits), bits);
-                assert_eq!(narrow(tie, fraction_bits), bits.next_multiple_of(2));
-                assert_eq!(narrow(tie * (1.0 + 1e-12), fraction_bits), bits + 1);
+                assert_eq!(narrow(tie * (1.0 - 1e-12), element), bits);
+                assert_eq!(narrow(tie, element), bits.next_multiple_of(2));
+                assert_eq!(narrow(tie * (1.0 + 1e-12), element), bits + 1);
             }
         }
-        assert!(value(narrow(f64::NAN, fraction_bits)).is_nan());
-        assert_eq!(value(narrow(f64::MIN, fraction_bits)), f64::NEG_INFINITY);
-        assert_eq!(narrow(f64::MIN_POSITIVE, fraction_bits), 0);
+        assert!(value(narrow(f64::NAN, element)).is_nan());
+        assert_eq!(value(narrow(f64::MIN, element)), f64::NEG_INFINITY);
+        assert_eq!(narrow(f64::MIN_POSITIVE, element), 0);
     }
 
     #[test]
     fn numbers_round_to_the_nearest_value_of_16_bits() {
-        check_every_value(10, decode_float16);
-        check_every_value(7, decode_bfloat16);
-        assert_eq!([1.0, -2.0, 65_519.0, 65_520.0].map(|x| narrow(x, 10)), [0x3c00, 0xc000, 0x7bff, 0x7c00]);
+        check_every_value(Element::Float16, decode_float16);
+        check_every_value(Element::BFloat16, decode_bfloat16);
+        assert_eq!(
+            [1.0, -2.0, 65_519.0, 65_520.0].map(|x| narrow(x, Element::Float16)),
+            [0x3c00, 0xc000, 0x7bff, 0x7c00]
+        );
     }
 }

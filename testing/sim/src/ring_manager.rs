@@ -64,7 +64,7 @@ impl RingManager {
     ) -> Self {
         let pulse = Duration::from_micros(pulse);
         let detector = DetectorConfig::new(pulse, pulse * 3).expect("three beats fit");
-        let retry = BackoffPolicy::new(pulse / 10, pulse * 5 / 2, 0.3).expect("constants in range");
+        let retry = BackoffPolicy::new(pulse / 10, pulse * 5 / 2, 0.3);
         let waits = Waits { form: grace, witness: pulse * 3, retry };
         let members = Members::new(detector, first.clone());
         Self {

@@ -35,21 +35,10 @@ pub(super) fn float(number: f64) -> Result<Text, RestoreError> {
     Text::from_float(number).ok_or(RestoreError::Format)
 }
 
-/// Decodes an IEEE 754 half-precision float. Infinities become NaN.
-fn half(bits: u64) -> f64 {
-    let (exponent, fraction) = ((bits >> 10 & 0x1f) as i32, (bits & 0x3ff) as f64);
-    let magnitude = match exponent {
-        0 => fraction * 2_f64.powi(-24),
-        0x1f => f64::NAN,
-        _ => (fraction + 1024.0) * 2_f64.powi(exponent - 25),
-    };
-    if bits & 0x8000 == 0 { magnitude } else { -magnitude }
-}
-
 /// Converts the bits of a float that is 2, 4 or 8 bytes wide to JSON text.
 fn float_of(bits: u64, width: usize) -> Result<Text, RestoreError> {
     float(match width {
-        2 => half(bits),
+        2 => half::f16::from_bits(bits as u16).into(),
         4 => f32::from_bits(bits as u32).into(),
         _ => f64::from_bits(bits),
     })

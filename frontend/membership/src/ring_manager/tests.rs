@@ -37,7 +37,7 @@ impl Rig {
         let members = listed.iter().map(|w| Member::named(id(w), 8, "")).collect();
         let first = RingConfig::new("c", Epoch(1), REPLICAS, members).unwrap();
         let first = Arc::new(RingConfig { identity: Some(OURS), ..first });
-        let retry = BackoffPolicy::new(ms(100), ms(400), 0.0).unwrap();
+        let retry = BackoffPolicy::new(ms(100), ms(400), 0.0);
         let waits = Waits { form: ms(500), witness: ms(6_000), retry };
         Self {
             ring_manager: RingManager::new(Incarnation(1), first.clone(), waits),
