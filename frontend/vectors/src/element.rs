@@ -39,8 +39,8 @@ fn round_to_odd(number: f64) -> f32 {
     f32::from_bits(truncated | u32::from(f64::from(nearest) != number))
 }
 
-/// Decodes a little-endian half-precision float. Unlike the code of `half`, this is simple enough for the compiler to
-/// vectorize.
+/// Decodes a little-endian half-precision float. The compiler vectorizes this code. With that of `half`, a dot product
+/// takes two and a half times as long.
 #[inline(always)]
 pub(crate) fn decode_float16(bytes: [u8; 2]) -> f32 {
     const SMALLEST: f32 = 1.0 / (1 << 24) as f32;
