@@ -60,8 +60,9 @@ pub use self::generic::encoding::EncodingLimits;
 pub use self::reply::{CommandError, Reply};
 pub use self::server::{Message, Notice, Server, Usage};
 pub use self::spec::{
-    Argument, Category, CodeSource, Command, Flag, KeyFlags, KeyPlace, KeySpec, Keys, Parse, Positions,
-    Property, Repetition, ResponsePolicy, Shape, Spec, Syntax, SyntaxError, Tips, ValueType,
+    Argument, Category, CodeSource, Command, DatabaseOperation, Flag, KeyFlags, KeyPlace, KeySpec, Keys,
+    Parse, Positions, Property, Repetition, ResponsePolicy, Shape, Spec, Syntax, SyntaxError, Tips,
+    ValueType,
 };
 pub use self::view::{Change, Entry, Limits, Outline, Random, Slot, View};
 pub use self::wait::{Awaited, Bookmark, Wait};

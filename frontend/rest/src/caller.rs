@@ -11,6 +11,7 @@ use axum::extract::FromRequestParts;
 use bytes::Bytes;
 use http::request::Parts;
 use smallvec::SmallVec;
+use tercet_commands::Property;
 use tercet_common::{DataType, Database, Key, Row};
 use tercet_coordinator::receipts::CommandId;
 use tercet_coordinator::shards::ShardGuard;
@@ -196,8 +197,8 @@ impl Caller {
 
     fn check(&self, command: &'static str, argument: Option<Bytes>) -> Result<(), Denial> {
         let Identity { account, is_provisional } = &self.identity;
-        let entry =
-            self.app.gateway.table.find(command.as_bytes()).filter(|_| !is_provisional || command == "info");
+        let entry = self.app.gateway.table.find(command.as_bytes());
+        let entry = entry.filter(|entry| !is_provisional || entry.is(Property::Diagnostic));
         let words: SmallVec<[Bytes; 3]> = command.split('|').map(Bytes::from).chain(argument).collect();
         account.check(entry.ok_or(Denial::Command(command))?, &words)
     }

@@ -111,13 +111,13 @@ impl Session {
         }
         if needs_login {
             let error = CommandError::text("NOAUTH Authentication required.");
-            return Poll::Ready(Err(self.refuse(&words[0], error).into()));
+            return Poll::Ready(Err(self.refuse(entry, error).into()));
         }
-        self.client_hints.was_denied_config |= entry.name == "config|get";
+        self.client_hints.was_denied_config |= entry.is(Property::HintsAtDataServer);
         let context = if self.multi.is_some() { log::Context::Multi } else { log::Context::TopLevel };
         Poll::Ready(self.permit(gateway, entry, words, context).map_err(|denial| {
             let error = denial.error(&self.account.name);
-            self.refuse(&words[0], error).into()
+            self.refuse(entry, error).into()
         }))
     }
 
@@ -163,6 +163,9 @@ impl Session {
         }
         let is_diagnostic =
             entry.spec.group == "connection" && !entry.has(Flag::Admin) || entry.is(Property::Diagnostic);
+        let delimits_queue = [Property::OpensQueue, Property::RunsQueue, Property::DiscardsQueue]
+            .into_iter()
+            .any(|it| entry.is(it));
         Poll::Ready(match loaded {
             Ok(()) => {
                 self.authenticated =
@@ -171,7 +174,7 @@ impl Session {
                 Ok(())
             }
             // Were MULTI refused, the commands behind it might run one by one.
-            Err(_) if is_diagnostic || matches!(entry.name, "multi" | "exec" | "discard") => Ok(()),
+            Err(_) if is_diagnostic || delimits_queue => Ok(()),
             Err(Failure::Op(_)) => Err(LOADING),
             Err(failure) => Err(failure),
         })

@@ -1,39 +1,16 @@
 //! Defines what the setting `sentinel-open` allows a client without a login: to find the frontends, and to hear of
 //! a failover.
 //!
-//! Such a client stays unauthenticated, so whatever is not listed here is refused as on any other port.
+//! Such a client stays unauthenticated, so a command without [`Property::OpenToDiscovery`] is refused as on any other
+//! port. Of those that have it, INFO shortens its own reply, and CLIENT TRACKING does nothing.
 
 use bytes::Bytes;
+use tercet_commands::Property;
 use tercet_messaging::channels::{Kind, is_sentinel_event};
 
 use crate::clients::{Client, Port};
 use crate::command::table::Entry;
 use crate::gateway::Gateway;
-
-/// The commands that a client may send to an open Sentinel port without a login: the questions about the frontends,
-/// and the commands that libraries send when they connect. INFO shortens its own reply, and CLIENT TRACKING does
-/// nothing.
-const COMMANDS: &[&str] = &[
-    "client|getname",
-    "client|id",
-    "client|setinfo",
-    "client|setname",
-    "client|tracking",
-    "info",
-    "ping",
-    "punsubscribe",
-    "role",
-    "sentinel|ckquorum",
-    "sentinel|get-master-addr-by-name",
-    "sentinel|help",
-    "sentinel|master",
-    "sentinel|masters",
-    "sentinel|myid",
-    "sentinel|replicas",
-    "sentinel|sentinels",
-    "sentinel|slaves",
-    "unsubscribe",
-];
 
 /// The most patterns that a client without a login may subscribe to. `PATTERN_BYTES_MAX` limits the length of each.
 /// Libraries subscribe to a few short ones.
@@ -46,15 +23,14 @@ pub(crate) fn is_open(gateway: &Gateway, client: &Client) -> bool {
 
 pub(crate) fn allows_command(gateway: &Gateway, client: &Client, entry: &Entry, words: &[Bytes]) -> bool {
     let names = words.get(1..).unwrap_or_default();
-    is_open(gateway, client)
-        && match entry.name {
-            "subscribe" => names.iter().all(|name| is_sentinel_event(name)),
-            "psubscribe" => {
-                client.inbox.subscriptions.count(Kind::Pattern) + names.len() <= PATTERNS_MAX
-                    && names.iter().all(|pattern| pattern.len() <= PATTERN_BYTES_MAX)
-            }
-            name => COMMANDS.contains(&name),
-        }
+    if !is_open(gateway, client) || !entry.is(Property::OpenToDiscovery) {
+        return false;
+    }
+    if entry.is(Property::SubscribesToPatterns) {
+        return client.inbox.subscriptions.count(Kind::Pattern) + names.len() <= PATTERNS_MAX
+            && names.iter().all(|pattern| pattern.len() <= PATTERN_BYTES_MAX);
+    }
+    !entry.is(Property::Subscribes) || names.iter().all(|name| is_sentinel_event(name))
 }
 
 /// Whether a subscription needs no permission. At the Sentinel port, a pattern matches only Sentinel's events.

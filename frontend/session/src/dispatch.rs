@@ -235,7 +235,11 @@ impl Dispatcher {
         let entry = match self.gateway.table.resolve(&command.words) {
             Ok(entry) => entry,
             Err(error) => {
-                let error = self.session.refuse(&command.words[0], error);
+                // An EXEC with arguments still ends its transaction.
+                let error = match self.gateway.table.find(&command.words[0]) {
+                    Some(named) => self.session.refuse(named, error),
+                    None => error,
+                };
                 self.reject(None, hooks, error);
                 return None;
             }
@@ -358,7 +362,7 @@ impl Dispatcher {
         let _metered = self.pipeline.meter.enter();
         self.started_at = now;
         self.session.client.started(entry.id, now);
-        if matches!(entry.name, "client|info" | "client|list") {
+        if entry.is(Property::ShowsBuffers) {
             self.session.client.buffers.lock().arguments = weight;
         }
         monitor::show(&self.gateway, &self.session, entry, &words);
@@ -378,7 +382,8 @@ impl Dispatcher {
         self.session.reply_mode.next_command();
         let caller = self.session.caller(entry);
         let needs_handle = reservation.is_some() || caller != Caller::default();
-        let is_conditional = hold.is_some() && entry.name == "exec" && self.session.watching.is_active();
+        let is_conditional =
+            hold.is_some() && entry.is(Property::RunsQueue) && self.session.watching.is_active();
         let coordinator = coordinator_of(&self.gateway, hold.as_ref());
         let handle = needs_handle.then(|| coordinator.with_reservation(reservation).for_caller(caller));
         let coordinator = handle.as_ref().unwrap_or(coordinator);
@@ -393,7 +398,7 @@ impl Dispatcher {
             .and_then(|share| trace::Command::sample(share, entry.name, None));
         let has_company = behind > 0 || self.session.sequence.has_gathered();
         let may_gather = has_company && is_squashable(entry) && self.turns.is_cheap() && traced.is_none();
-        if !may_gather && !entry.changes_only_reply_mode() {
+        if !may_gather && !entry.is(Property::SetsReplyMode) {
             self.session.sequence.start_gathered();
         }
         let _entered = traced.as_ref().map(trace::Command::enter);
@@ -540,9 +545,7 @@ impl Dispatcher {
             _ => CommandResult::Ok,
         };
         let decisive = match reply {
-            Reply::Array(each) if call.entry.is_some_and(|entry| entry.name == "exec") => {
-                each.iter().find(|it| matches!(it, Reply::Error(_)))
-            }
+            Reply::Array(each) if call.runs_queue() => each.iter().find(|it| matches!(it, Reply::Error(_))),
             _ => Some(reply),
         };
         match decisive {
@@ -567,7 +570,7 @@ impl Dispatcher {
         if gateway.slowlog.is_slow(took) {
             let name = self.session.client.labels.lock().name.clone();
             // As in Redis, a transaction is logged as its commands. They share its time.
-            let (commands, took) = match (call.entry.is_some_and(|entry| entry.name == "exec"), reply) {
+            let (commands, took) = match (call.runs_queue(), reply) {
                 (false, _) => (std::slice::from_ref(&call.words), took),
                 (true, Reply::Array(replies)) => (&*call.words.queued, took / replies.len().max(1) as u32),
                 (true, _) => return,
@@ -637,5 +640,5 @@ fn block(
 /// budgets. Other commands skip both, because operators need PING, INFO and CLIENT KILL most under
 /// overload.
 fn uses_data(entry: &Entry) -> bool {
-    entry.is_data() || entry.has(Flag::NoMandatoryKeys) || entry.name == "exec"
+    entry.is_data() || entry.has(Flag::NoMandatoryKeys) || entry.is(Property::RunsQueue)
 }

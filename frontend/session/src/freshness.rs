@@ -147,7 +147,9 @@ impl Demand {
             true => words[2] != "0",
             false => entry.positions.first > 0 || entry.has(Flag::MovableKeys),
         };
-        let logs_in = || entry.name == "hello" && words.iter().any(|word| word.eq_ignore_ascii_case(b"auth"));
+        let logs_in = || {
+            entry.is(Property::LogsInOnRequest) && words.iter().any(|word| word.eq_ignore_ascii_case(b"auth"))
+        };
         match entry.spec.group {
             _ if has_keys => Self::Nothing,
             _ if entry.is(Property::GrantsAccess) || logs_in() => Self::Exact,

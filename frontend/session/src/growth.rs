@@ -67,7 +67,7 @@ impl Session {
         }
         let checked = commands_of(self, entry, words)
             .try_for_each(|(entry, words)| check_indexes(gateway, entry, words));
-        checked.map_err(|error| self.refuse(&words[0], error))?;
+        checked.map_err(|error| self.refuse(entry, error))?;
         Ok(gateway.indexes.are_behind(in_flight)
             && !self.queues(entry)
             && commands_of(self, entry, words).any(|(entry, words)| writes_indexed(gateway, entry, words)))
@@ -92,7 +92,7 @@ impl Session {
                 || gateway.scripting.declared_flags(entry, words).is_some_and(refuses_code)
         };
         if let Some(refusal) = refusal(gateway).filter(|_| any(&is_refused)) {
-            return Err(self.refuse(&words[0], CommandError::text(refusal)));
+            return Err(self.refuse(entry, CommandError::text(refusal)));
         }
         Ok(gateway.hub().size_limit().verdict() == Verdict::Wait && !self.queues(entry) && any(&may_grow))
     }

@@ -4,6 +4,7 @@
 //! transaction has created and deleted. Keys that it has not locked may come and go meanwhile.
 
 use bytes::Bytes;
+use tercet_commands::DatabaseOperation::{self, Count, Flush, FlushAll, List, Page, Sample, Swap};
 use tercet_commands::glob::glob_match;
 use tercet_commands::{Args, Call, CommandError, KeyUse, Reply};
 use tercet_common::{Database, Databases, Key, UnixMillis};
@@ -30,39 +31,39 @@ pub(super) struct Keyspace<'a> {
 }
 
 impl Keyspace<'_> {
-    /// Whether the command with this lower-case name is one of those on whole databases that [`Self::call`] runs
-    /// inside a transaction.
-    pub(super) fn serves(name: &str) -> bool {
-        matches!(name, "keys" | "scan" | "dbsize" | "randomkey" | "flushdb" | "flushall" | "swapdb")
-    }
-
-    pub(super) fn call(self, name: &'static str, words: Vec<Bytes>) -> Result<Reply, Halt> {
+    /// Runs the command called `name`, whose row has this `operation`, with the words that follow its name.
+    pub(super) fn call(
+        self,
+        operation: DatabaseOperation,
+        name: &'static str,
+        words: Vec<Bytes>,
+    ) -> Result<Reply, Halt> {
         let mut args = Args::new(name, self.database, words, UnixMillis::now)
             .within(tercet_runner::limits(self.coordinator));
-        let parsed = match name {
-            "flushdb" | "flushall" if args.limits().is_sharded => Err(CommandError::text(NO_FLUSH)),
-            "flushdb" => flush::parse(args).map(|()| self.flush(self.database.into())),
-            "flushall" => flush::parse(args).map(|()| self.flush(Databases::CLIENTS)),
-            "swapdb" => swapdb::parse(self.coordinator, args).map(|pair| self.swap(pair)),
-            _ => Ok(self.list(name, &args.rest())),
+        let parsed = match operation {
+            Flush | FlushAll if args.limits().is_sharded => Err(CommandError::text(NO_FLUSH)),
+            Flush => flush::parse(args).map(|()| self.flush(self.database.into())),
+            FlushAll => flush::parse(args).map(|()| self.flush(Databases::CLIENTS)),
+            Swap => swapdb::parse(self.coordinator, args).map(|pair| self.swap(pair)),
+            List | Page | Count | Sample => Ok(self.list(operation, name, &args.rest())),
         };
         parsed.unwrap_or_else(|error| Ok(Reply::Error(error.line())))
     }
 
-    fn list(self, name: &'static str, args: &[Bytes]) -> Result<Reply, Halt> {
+    fn list(self, operation: DatabaseOperation, name: &'static str, args: &[Bytes]) -> Result<Reply, Halt> {
         let mut reply = self.run(name, args.to_vec())?;
-        match (name, &mut reply) {
-            ("dbsize", Reply::Integer(count)) => *count = (*count + self.growth()).max(0),
-            ("keys", Reply::Array(keys)) => {
+        match (operation, &mut reply) {
+            (Count, Reply::Integer(count)) => *count = (*count + self.growth()).max(0),
+            (List, Reply::Array(keys)) => {
                 keys.retain(|key| !self.is_changed(key));
                 keys.extend(self.written(args.first(), None));
             }
-            ("scan", Reply::Array(page)) => {
+            (Page, Reply::Array(page)) => {
                 if let ([_, Reply::Array(keys)], [cursor, options @ ..]) = (&mut page[..], args) {
                     self.correct_page(keys, cursor == "0", options);
                 }
             }
-            ("randomkey", key) if *key == Reply::Null || self.is_changed(key) => {
+            (Sample, key) if *key == Reply::Null || self.is_changed(key) => {
                 let mut all = self.all()?;
                 let any = (!all.is_empty()).then(|| all.swap_remove(rand::random_range(0..all.len())));
                 *key = Reply::bulk_or_null(any);
@@ -115,7 +116,7 @@ impl Keyspace<'_> {
     }
 
     fn all(self) -> Result<Vec<Bytes>, Halt> {
-        let Reply::Array(keys) = self.list("keys", &["*".into()])? else { return Ok(Vec::new()) };
+        let Reply::Array(keys) = self.list(List, "keys", &["*".into()])? else { return Ok(Vec::new()) };
         Ok(keys.iter().filter_map(|name| self.key(name)).map(|key| key.bytes()).collect())
     }
 

@@ -23,7 +23,7 @@ pub(super) fn show(gateway: &Gateway, session: &Session, entry: &Entry, words: &
     let origin = peer.unix_socket().map_or_else(|| peer.remote.clone(), |path| format!("unix:{path}"));
     let mut database = session.database();
     for (entry, words) in queued.chain([(entry, words)]).filter(|(entry, _)| !entry.has(Flag::Admin)) {
-        if entry.name == "select" {
+        if entry.is(Property::SelectsDatabase) {
             let number = parse_i64(&words[1]).and_then(|number| u16::try_from(number).ok());
             let number = number.filter(|number| *number < gateway.config.databases);
             database = number.and_then(Database::new).unwrap_or(database);

@@ -16,7 +16,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use tercet_commands::{Flag, Reply};
+use tercet_commands::{Flag, Property, Reply};
 use tercet_runner::{Failure, Meter, Pending};
 
 use super::Session;
@@ -58,6 +58,13 @@ pub struct Call {
     pub disposition: Disposition,
     /// Whether the command's reply is suppressed, as by CLIENT REPLY.
     pub muted: bool,
+}
+
+impl Call {
+    /// Returns whether the command is an EXEC, whose reply holds those of its queued commands.
+    pub(crate) fn runs_queue(&self) -> bool {
+        self.entry.is_some_and(|entry| entry.is(Property::RunsQueue))
+    }
 }
 
 /// Classifies a command for the statistics on its time and outcome.
@@ -127,7 +134,7 @@ impl Pipeline {
 
     /// Whether the next reply is that of an EXEC.
     pub fn awaits_exec(&self) -> bool {
-        self.slots.front().and_then(|slot| slot.call.entry).is_some_and(|entry| entry.name == "exec")
+        self.slots.front().is_some_and(|slot| slot.call.runs_queue())
     }
 
     pub fn has_barrier(&self) -> bool {
@@ -152,7 +159,7 @@ impl Pipeline {
             {
                 Footprint::Any
             }
-            Overlap::Barrier if entry.changes_only_reply_mode() => Footprint::Named,
+            Overlap::Barrier if entry.is(Property::SetsReplyMode) => Footprint::Named,
             Overlap::Barrier => Footprint::Barrier,
             Overlap::OneKey if !entry.has(Flag::Write) => Footprint::Read,
             Overlap::OneKey | Overlap::Independent => Footprint::Named,

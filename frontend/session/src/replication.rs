@@ -44,7 +44,7 @@ impl Session {
     pub(crate) fn check_read_only(&mut self, entry: &Entry, words: &[Bytes]) -> Result<(), CommandError> {
         let is_refused = |entry: &Entry| entry.has(Flag::Write) && !entry.is(Property::AllowedOnFollower);
         if commands_of(self, entry, words).any(|(entry, _)| is_refused(entry)) {
-            return Err(self.refuse(&words[0], CommandError::text(Failure::Op(OpError::ReadOnly).line())));
+            return Err(self.refuse(entry, CommandError::text(Failure::Op(OpError::ReadOnly).line())));
         }
         Ok(())
     }

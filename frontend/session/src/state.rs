@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use tercet_commands::{CommandError, Flag, Property};
+use tercet_commands::{CommandError, DatabaseOperation, Flag, Property};
 use tercet_common::{Database, Key};
 use tercet_hub::Caller;
 use tercet_messaging::inbox::Push;
@@ -191,7 +191,7 @@ impl Session {
         let no_touch = self.client.no_touch.load(Ordering::Relaxed);
         // A transaction may change the mode halfway. Then all that it reads is tracked.
         let mut queued = self.queued_commands(entry).iter();
-        if queued.any(|queued| matches!(queued.entry.name, "client|tracking" | "client|caching")) {
+        if queued.any(|queued| queued.entry.is(Property::ChangesTracking)) {
             return Caller { tracker: Some(self.client.id), caches: true, no_touch };
         }
         let caches = match self.tracking {
@@ -208,7 +208,7 @@ impl Session {
     pub fn end_command(&mut self, entry: Option<&Entry>) -> bool {
         self.interrupted = None;
         if self.caching && self.multi.is_none() {
-            self.caching = entry.is_some_and(|entry| entry.name.starts_with("client|"));
+            self.caching = entry.is_some_and(|entry| entry.is(Property::KeepsCachingChoice));
         }
         std::mem::take(&mut self.has_pushed_reply) || self.reply_mode.mutes()
     }
@@ -229,8 +229,9 @@ impl Session {
     pub(super) fn meets_script(&self, locked: &HashSet<Key>, entry: &Entry, words: &[Bytes]) -> bool {
         let is_locked = |name| Key::new(self.database(), name).is_ok_and(|key| locked.contains(&key));
         let meets = |entry: &Entry, words: &[Bytes]| {
-            matches!(entry.name, "ping" | "flushall" | "swapdb")
-                || entry.name == "flushdb" && locked.iter().any(|key| key.database() == self.database())
+            entry.is(Property::BusyBesideAnyScript)
+                || entry.is(Property::OnDatabase(DatabaseOperation::Flush))
+                    && locked.iter().any(|key| key.database() == self.database())
                 || keys_of(entry, words).into_iter().flatten().any(|(name, _)| is_locked(name))
         };
         let mut queued = self.queued_commands(entry).iter();
@@ -245,7 +246,7 @@ impl Session {
 
     /// The queue, if `entry` is the EXEC that runs it.
     pub fn queue_of(&self, entry: &Entry) -> Option<&Queue> {
-        self.multi.as_ref().filter(|_| entry.name == "exec")
+        self.multi.as_ref().filter(|_| entry.is(Property::RunsQueue))
     }
 
     /// The commands that `entry` runs if it is an EXEC; otherwise none.
@@ -274,7 +275,7 @@ impl Session {
 
     /// Ends the transaction if `entry` is EXEC, because an EXEC that is refused ends it all the same.
     pub fn end_multi(&mut self, entry: &Entry) {
-        if entry.name == "exec" {
+        if entry.is(Property::RunsQueue) {
             self.multi = None;
             self.watching.take();
         }
@@ -282,12 +283,11 @@ impl Session {
 
     /// The error for a command that is refused before it starts. A refused EXEC ends its
     /// transaction.
-    pub fn refuse(&mut self, name: &[u8], error: CommandError) -> CommandError {
-        if !name.eq_ignore_ascii_case(b"exec") {
+    pub fn refuse(&mut self, entry: &Entry, error: CommandError) -> CommandError {
+        if !entry.is(Property::RunsQueue) {
             return error;
         }
-        self.multi = None;
-        self.watching.take();
+        self.end_multi(entry);
         let line = error.line();
         let reason = line.strip_prefix("ERR ").unwrap_or(&line);
         CommandError::text(format!("EXECABORT Transaction discarded because of: {reason}"))

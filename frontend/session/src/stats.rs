@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tercet_commands::{Flag, Reply};
+use tercet_commands::{Flag, Property, Reply};
 use tercet_monitoring::metrics;
 
 use super::command::table::{CommandTable, Entry};
@@ -216,10 +216,10 @@ impl Stats {
         }
         let misses = match reply {
             Reply::Null | Reply::NullArray => 1,
-            Reply::Array(values) if entry.name == "mget" => {
+            Reply::Array(values) if entry.is(Property::RepliesPerKey) => {
                 values.iter().filter(|value| **value == Reply::Null).count()
             }
-            Reply::Integer(found) if matches!(entry.name, "exists" | "touch") => {
+            Reply::Integer(found) if entry.is(Property::CountsExistingKeys) => {
                 keys.saturating_sub(usize::try_from(*found).unwrap_or(0))
             }
             _ => 0,

@@ -1,8 +1,8 @@
 //! The commands EXISTS and TOUCH.
 
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Lookup, Part, Reply,
-    ResponsePolicy, Syntax, Tips,
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Lookup, Part,
+    Property, Reply, ResponsePolicy, Syntax, Tips,
 };
 
 pub(super) static EXISTS: Command = Command {
@@ -13,7 +13,7 @@ pub(super) static EXISTS: Command = Command {
     keys: Keys(&[KeySpec::range(1, -1, KeyFlags::INSPECT)]),
     tips: Tips::MultiShard(ResponsePolicy::Sum),
     categories: &[Category::Keyspace],
-    properties: &[],
+    properties: &[Property::CountsExistingKeys],
     group: "generic",
     summary: "Determines whether one or more keys exist.",
     since: "1.0.0",

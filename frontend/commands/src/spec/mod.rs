@@ -13,7 +13,7 @@ mod tips;
 pub use self::category::Category;
 pub(crate) use self::keys::mentions;
 pub use self::keys::{KeyFlags, KeyPlace, KeySpec, Keys, Positions};
-pub use self::property::{CodeSource, Property};
+pub use self::property::{CodeSource, DatabaseOperation, Property};
 pub use self::syntax::{Argument, Repetition, Shape, Syntax, SyntaxError, ValueType};
 pub use self::tips::{ResponsePolicy, Tips};
 use super::{Args, Call, CommandError, Reply};

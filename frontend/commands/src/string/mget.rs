@@ -1,7 +1,7 @@
 //! The command MGET.
 
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply,
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Property, Reply,
     ResponsePolicy, Syntax, Tips,
 };
 
@@ -13,7 +13,7 @@ pub(super) static MGET: Command = Command {
     keys: Keys(&[KeySpec::range(1, -1, KeyFlags::READ)]),
     tips: Tips::MultiShard(ResponsePolicy::Concatenate),
     categories: &[Category::String],
-    properties: &[],
+    properties: &[Property::RepliesPerKey],
     group: "string",
     summary: "Returns the string values of one or more keys.",
     since: "1.0.0",

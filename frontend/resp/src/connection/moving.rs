@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use tercet_commands::Reply;
+use tercet_commands::{Property, Reply};
 use tercet_coordinator::OpError;
 use tercet_coordinator::receipts::{CommandId, CommandOutcome, ReceiptLog};
 use tercet_runner::Failure;
@@ -254,7 +254,7 @@ impl<S: Transport> Connection<S> {
             return false;
         }
         // EXEC cannot run again, because it has used up its queue.
-        let is_whole = call.entry.is_some_and(|entry| entry.name != "exec");
+        let is_whole = call.entry.is_some_and(|entry| !entry.is(Property::RunsQueue));
         let is_repeatable =
             call.disposition == Disposition::Waited || call.disposition == Disposition::Ran && is_whole;
         if !(is_repeatable

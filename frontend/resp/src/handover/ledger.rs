@@ -8,6 +8,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use tercet_commands::Property;
 use tercet_session::command::table::Entry;
 use tercet_session::gateway::Gateway;
 use tercet_session::{ReplyMode, Session};
@@ -35,7 +36,7 @@ struct Unanswered {
 /// Returns whether a command leaves the session's state unchanged, so that the session need not be
 /// saved after it.
 fn is_plain(entry: &Entry) -> bool {
-    entry.is_data() || entry.is_transactional() || entry.name == "ping"
+    entry.is_data() || entry.is_transactional() || entry.is(Property::LeavesSessionUnchanged)
 }
 
 /// Tracks how much of a relayed connection's input is answered, and the session at that point, to
@@ -117,9 +118,12 @@ impl Ledger {
     /// Records how the last scanned command may change the session and its subscriptions. Must be
     /// called before the command runs.
     pub(crate) fn runs(&mut self, session: &Session, entry: &Entry, words: &[Bytes]) {
-        let bracket = match (entry.name, &session.multi) {
-            ("multi", None) => Some(Bracket::Multi),
-            ("exec", Some(queue)) if queue.commands.iter().all(|queued| is_plain(queued.entry)) => {
+        let bracket = match &session.multi {
+            None if entry.is(Property::OpensQueue) => Some(Bracket::Multi),
+            Some(queue)
+                if entry.is(Property::RunsQueue)
+                    && queue.commands.iter().all(|queued| is_plain(queued.entry)) =>
+            {
                 Some(Bracket::Exec)
             }
             _ => None,
@@ -127,7 +131,7 @@ impl Ledger {
         if let Some(last) = self.unanswered.back_mut() {
             last.bracket = bracket;
         }
-        let is_plain = is_plain(entry) || bracket.is_some() || entry.changes_only_reply_mode();
+        let is_plain = is_plain(entry) || bracket.is_some() || entry.is(Property::SetsReplyMode);
         self.is_dirty |= !is_plain || session.caching || session.interrupted.is_some();
         if !is_plain {
             self.touch_names(entry, words);
@@ -146,7 +150,7 @@ impl Ledger {
     }
 
     fn touch_names(&mut self, entry: &Entry, words: &[Bytes]) {
-        if entry.changes_subscriptions() || entry.name == "reset" {
+        if entry.changes_subscriptions() || entry.is(Property::EndsAllSubscriptions) {
             self.touched_all_names |= words.len() == 1;
             self.touched_names.extend_from_slice(&words[1..]);
         }

@@ -84,7 +84,7 @@ impl Verdict {
 /// frontend may have accepted the command that was refused here, and only the whole transaction
 /// would tell whether it leaves a receipt.
 fn lacks_commands(session: &Session, entry: &Entry) -> bool {
-    entry.name == "exec" && session.multi.as_ref().is_none_or(|queue| queue.is_broken)
+    entry.is(Property::RunsQueue) && session.multi.as_ref().is_none_or(|queue| queue.is_broken)
 }
 
 /// Iterates over the commands that running `entry` executes: the queued ones for an EXEC, and
@@ -149,13 +149,13 @@ pub(super) fn judge(
     let (mut ends, mut in_multi, mut is_mixed) = (Vec::new(), false, false);
     for (words, end) in commands(input) {
         let mut lacks_receipt = false;
-        match table.resolve(&words).map(|entry| (entry.name, entry)) {
-            Ok(("multi", _)) => (in_multi, is_mixed) = (true, is_mixed && in_multi),
-            Ok(("exec", _)) => (in_multi, lacks_receipt) = (false, is_mixed),
-            Ok(("discard" | "reset", _)) => in_multi = false,
-            Ok((_, entry)) if !entry.is_transactional() => {
-                (is_mixed, lacks_receipt) = (true, entry.may_write())
+        match table.resolve(&words) {
+            Ok(entry) if entry.is(Property::OpensQueue) => {
+                (in_multi, is_mixed) = (true, is_mixed && in_multi)
             }
+            Ok(entry) if entry.is(Property::RunsQueue) => (in_multi, lacks_receipt) = (false, is_mixed),
+            Ok(entry) if entry.is(Property::DiscardsQueue) => in_multi = false,
+            Ok(entry) if !entry.is_transactional() => (is_mixed, lacks_receipt) = (true, entry.may_write()),
             _ => {}
         }
         if lacks_receipt || end <= waived {
@@ -192,7 +192,7 @@ impl<'a> Writes<'a> {
             self.keys.extend(keys);
             return Verdict::Doubtful;
         }
-        let reads = entry.has(Flag::ReadOnly) || entry.name == "exec";
+        let reads = entry.has(Flag::ReadOnly) || entry.is(Property::RunsQueue);
         let meets =
             self.any_key || any_key && !self.keys.is_empty() || keys.any(|key| self.keys.contains(key));
         if reads && meets { Verdict::Overtaken } else { Verdict::Doubtful }

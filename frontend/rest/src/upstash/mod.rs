@@ -4,6 +4,8 @@ mod answer;
 pub(super) mod sharded;
 pub(super) mod subrequest;
 
+use std::sync::LazyLock;
+
 use axum::body::Body;
 use axum::response::Response;
 use axum::response::sse::Event;
@@ -11,10 +13,11 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use http::{HeaderMap, Method, Uri};
 use serde_json::value::RawValue;
-use tercet_commands::Reply;
+use tercet_commands::{Property, Reply};
 use tercet_common::Database;
 use tercet_coordinator::OpError;
 use tercet_session::budget::Reserved;
+use tercet_session::command::table::{Entry, TABLE};
 
 pub(super) use self::answer::Failure;
 use self::answer::{Answer, Format};
@@ -24,25 +27,10 @@ use super::channel::{Channel, Words, convert};
 use super::problem::{Kind, Problem};
 use super::{App, json, path, sse};
 
-/// Commands that answer with a stream of events when they are given as a path.
-const STREAMING: [&str; 4] = ["subscribe", "psubscribe", "ssubscribe", "monitor"];
-/// Commands that only make sense on a connection that outlives the request.
-const NEED_A_CONNECTION: [&str; 14] = [
-    "auth",
-    "client|reply",
-    "discard",
-    "exec",
-    "hello",
-    "multi",
-    "psync",
-    "punsubscribe",
-    "quit",
-    "reset",
-    "sunsubscribe",
-    "sync",
-    "unsubscribe",
-    "watch",
-];
+/// The names of the commands that answer with a stream of events when they are given as a path.
+static STREAMING: LazyLock<Vec<&str>> = LazyLock::new(|| {
+    TABLE.commands().filter(|entry| entry.is(Property::StartsStream)).map(|entry| entry.name).collect()
+});
 
 /// Run a Redis command
 ///
@@ -201,11 +189,11 @@ fn words(command: Vec<&RawValue>) -> Result<Words, Problem> {
 /// Refuses a command that needs a connection of its own, such as one that would end it, or that would not get
 /// exactly one reply.
 fn check(app: &App, command: &Words) -> Result<(), Problem> {
-    let name = app.gateway.table.resolve(command)?.name;
-    if STREAMING.contains(&name) {
+    let entry @ Entry { name, .. } = app.gateway.table.resolve(command)?;
+    if entry.is(Property::StartsStream) {
         return Err(Problem::bad_request(format!("ERR '{name}' streams its replies: request /{name}")));
     }
-    if NEED_A_CONNECTION.contains(&name) {
+    if entry.is(Property::NeedsConnection) {
         return Err(Problem::bad_request(format!("ERR '{name}' is not available over REST")));
     }
     let max = app.coordinator.value_bytes_max();

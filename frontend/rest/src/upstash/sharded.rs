@@ -6,7 +6,8 @@ use std::collections::VecDeque;
 use axum::response::Response;
 use futures_util::future::join_all;
 use prost::Message;
-use tercet_commands::{Flag, Reply};
+use tercet_commands::DatabaseOperation::{Count, Flush, FlushAll, List, Page, Sample};
+use tercet_commands::{Flag, Property, Reply};
 use tercet_common::PartitionId;
 use tercet_coordinator::OpError;
 use tercet_coordinator::receipts::decode_reply;
@@ -49,20 +50,17 @@ fn partition_of(entry: &Entry, command: &Words) -> Result<Option<PartitionId>, P
 fn destination(app: &App, command: &Words) -> Result<Destination, Problem> {
     check(app, command)?;
     let entry = app.gateway.table.resolve(command)?;
-    match (entry.name, partition_of(entry, command)?) {
+    match (entry.database_operation(), partition_of(entry, command)?) {
         _ if entry.spec.group == search::GROUP => Ok(Destination::Index),
-        ("scan", _) => Ok(Destination::Scan),
-        ("dbsize" | "keys" | "randomkey" | "flushall" | "flushdb", _) => Ok(Destination::AllShards),
-        ("select", _) if command[1] != "0" => {
+        (Some(Page), _) => Ok(Destination::Scan),
+        (Some(Count | List | Sample | Flush | FlushAll), _) => Ok(Destination::AllShards),
+        _ if entry.is(Property::SelectsDatabase) && command[1] != "0" => {
             Err(Problem::bad_request("ERR SELECT is not allowed in cluster mode"))
         }
-        (name, _)
-            if matches!(name, "save" | "bgsave" | "wait" | "waitaof") || name.starts_with("pubsub|") =>
-        {
-            Err(Problem::bad_request(format!(
-                "ERR '{name}' would cover only some shards: send it to each frontend's Redis port"
-            )))
-        }
+        _ if entry.is(Property::CoversOneFrontend) => Err(Problem::bad_request(format!(
+            "ERR '{}' would cover only some shards: send it to each frontend's Redis port",
+            entry.name
+        ))),
         (_, Some(id)) if entry.has(Flag::Blocking) => Ok(Destination::Waits(id)),
         // A script needs a shard even without keys.
         (_, None) if entry.has(Flag::NoMandatoryKeys) => Ok(Destination::Keys(PartitionId::MIN)),

@@ -19,6 +19,8 @@ pub mod server;
 pub mod table;
 #[cfg(test)]
 mod testing;
+#[cfg(test)]
+mod tests;
 pub mod transaction;
 
 use std::sync::Arc;

@@ -6,8 +6,8 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use hashbrown::HashMap;
 use tercet_commands::{
-    Args, Argument, Call, CommandError, Flag, GROUPS, KeyUse, Positions, Property, QUOTED_BYTES_MAX,
-    SyntaxError, quoted, quoted_to, wrong_arity,
+    Args, Argument, Call, CommandError, DatabaseOperation, Flag, GROUPS, KeyUse, Positions, Property,
+    QUOTED_BYTES_MAX, SyntaxError, quoted, quoted_to, wrong_arity,
 };
 use tercet_common::{Database, UnixMillis};
 
@@ -96,9 +96,17 @@ impl Entry {
         self.subscribes() || self.is(Property::Unsubscribes)
     }
 
-    /// Whether this is CLIENT REPLY. A load may send one before each command, so it must not be a barrier.
-    pub fn changes_only_reply_mode(&self) -> bool {
-        self.name == "client|reply"
+    /// Returns the command's operation if it works on whole databases.
+    pub fn database_operation(&self) -> Option<DatabaseOperation> {
+        self.properties.iter().find_map(|property| match *property {
+            Property::OnDatabase(operation) => Some(operation),
+            _ => None,
+        })
+    }
+
+    /// Returns whether these words of the command ask for the first page of a database's keys.
+    pub(crate) fn begins_scan(&self, words: &[Bytes]) -> bool {
+        self.is(Property::OnDatabase(DatabaseOperation::Page)) && words[1] == "0"
     }
 
     /// Returns whether the command writes, or runs a script that may.
@@ -293,7 +301,7 @@ fn overlap(spec: &Spec) -> Overlap {
     match spec.run {
         _ if spec.properties.contains(&Property::BlocksOnRequest) => Overlap::MayBlock,
         _ if has(Flag::Blocking) => Overlap::Barrier,
-        _ if spec.name == "multi" => Overlap::Independent,
+        _ if spec.properties.contains(&Property::OpensQueue) => Overlap::Independent,
         // Scripts and functions.
         _ if has(Flag::NoMandatoryKeys) => Overlap::AnyKeys,
         Some(Handler::Call(_)) if has(Flag::MovableKeys) || first == 0 => Overlap::AnyKeys,

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use tercet_commands::{CommandError, Flag, Reply};
+use tercet_commands::{CommandError, Flag, Property, Reply};
 use tercet_coordinator::memory_budget::Reservation;
 use tercet_coordinator::{Busy, OpError};
 use tercet_runner::Failure;
@@ -122,7 +122,9 @@ impl Dispatcher {
     #[inline]
     fn check_permissions(&mut self, attempt: &mut Attempt<'_>, cx: &mut Context<'_>) -> Result<(), Stop> {
         let (entry, Command { words, confirmation, .. }) = (attempt.entry, &mut *attempt.command);
-        if matches!(attempt.replay, Some(Replay::Repeat { is_passed: true, .. })) && entry.name == "multi" {
+        if matches!(attempt.replay, Some(Replay::Repeat { is_passed: true, .. }))
+            && entry.is(Property::OpensQueue)
+        {
             return Ok(());
         }
         match or_wait(self.session.poll_admit(cx, &self.gateway, (entry, words), confirmation))? {
@@ -182,15 +184,15 @@ impl Dispatcher {
     fn check_busy_script(&mut self, Attempt { entry, command, .. }: &Attempt<'_>) -> Result<(), Stop> {
         let Self { gateway, session, .. } = self;
         match gateway.scripting.running.busy(|locked| session.meets_script(locked, entry, &command.words)) {
-            Some(busy) => Err(session.refuse(&command.words[0], busy).into()),
+            Some(busy) => Err(session.refuse(entry, busy).into()),
             None => Ok(()),
         }
     }
 
     #[inline]
-    fn check_subscribed_mode(&mut self, Attempt { entry, command, .. }: &Attempt<'_>) -> Result<(), Stop> {
+    fn check_subscribed_mode(&mut self, Attempt { entry, .. }: &Attempt<'_>) -> Result<(), Stop> {
         let checked = self.session.check_subscribed_mode(entry);
-        checked.map_err(|error| self.session.refuse(&command.words[0], error).into())
+        checked.map_err(|error| self.session.refuse(entry, error).into())
     }
 
     #[inline]
@@ -205,8 +207,7 @@ impl Dispatcher {
     fn await_unpause(&self, Attempt { entry, command, now, .. }: &mut Attempt<'_>) -> Result<(), Stop> {
         let Self { gateway, session, .. } = self;
         let until = gateway.pause.holds(|| session.pauses_with_writes(gateway, entry, &command.words), *now);
-        // Unlike in Redis, CLIENT UNPAUSE is not held up by the pause that it is meant to end.
-        if until.is_none() || entry.name == "client|unpause" {
+        if until.is_none() || entry.is(Property::EndsPause) {
             return Ok(());
         }
         session.client.set_paused(true);

@@ -5,7 +5,8 @@
 //! hints.
 
 use bytes::Bytes;
-use tercet_commands::CommandError;
+use tercet_commands::DatabaseOperation::{Count, List, Page};
+use tercet_commands::{CommandError, Property};
 use tercet_coordinator::status::shared_address;
 
 use super::{moved, slot_of};
@@ -55,8 +56,13 @@ impl Session {
             Some(slot) if is_here => self.client_hints.hits |= 1 << (slot % 64),
             Some(_) => self.client_hints.hits = 0,
             // Of redis-py's clients, only the one for clusters begins with COMMAND.
-            None if entry.name == "command" && self.is_redis_py() => self.client_hints.hits = u64::MAX,
-            None => self.client_hints.has_listed |= matches!(entry.name, "dbsize" | "keys" | "scan"),
+            None if entry.is(Property::HintsAtClusterClient) && entry.words == 1 && self.is_redis_py() => {
+                self.client_hints.hits = u64::MAX
+            }
+            None => {
+                self.client_hints.has_listed |=
+                    matches!(entry.database_operation(), Some(Count | List | Page))
+            }
         }
     }
 
@@ -81,7 +87,7 @@ impl Session {
             return Ok(());
         }
         // These have no slot for a MOVED. After CLUSTERDOWN, redis-py reads the slots and repeats them.
-        let lists = matches!(entry.name, "dbsize" | "keys") || entry.name == "scan" && words[1] == "0";
+        let lists = matches!(entry.database_operation(), Some(Count | List)) || entry.begins_scan(words);
         if lists && self.multi.is_none() && self.is_redis_py() && !self.client_hints.knows_of_merge {
             self.client_hints.knows_of_merge = true;
             return Err(CommandError::text(MERGED));
@@ -89,7 +95,9 @@ impl Session {
         if is_relayed
             && knows_slots
             && entry.spec.group != "pubsub"
-            && (entry.may_write() || entry.name == "watch" || !self.client_hints.reads_replicas)
+            && (entry.may_write()
+                || entry.is(Property::GuardsTransaction)
+                || !self.client_hints.reads_replicas)
             && let Ok(Some(slot)) = slot_of(entry, words)
             && let frontends = gateway.failover.frontends()
             && let Some(active) =

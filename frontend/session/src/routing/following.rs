@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use tercet_commands::{Call, CommandError, Reply};
+use tercet_commands::{Call, CommandError, Property, Reply};
 use tercet_common::PartitionId;
 use tercet_coordinator::receipts::CommandId;
 use tercet_coordinator::shards::{Destination, ShardGuard};
@@ -41,7 +41,7 @@ impl ShardHold {
         is_conditional: bool,
         pending: Pending,
     ) -> Pending {
-        let watching = (entry.name == "watch").then(|| session.watching.clone());
+        let watching = (entry.is(Property::GuardsTransaction)).then(|| session.watching.clone());
         Pending::later(async move {
             let answer = pending.await;
             // The hub may have given up the shard's watches before these were added.

@@ -10,7 +10,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use tercet_commands::CommandError;
+use tercet_commands::DatabaseOperation::{Flush, FlushAll};
+use tercet_commands::{CommandError, Property};
 use tercet_common::key::hash_slot;
 use tercet_common::{Database, PartitionId};
 use tercet_coordinator::shards::{Destination, Neighbour, ShardGuard, ShardMap, Shards};
@@ -137,7 +138,7 @@ impl Routing {
         search: &mut Search,
         now: Instant,
     ) -> Result<Route, CommandError> {
-        let is_flush = matches!(entry.name, "flushall" | "flushdb");
+        let is_flush = matches!(entry.database_operation(), Some(Flush | FlushAll));
         if session.multi.is_some() && is_flush {
             return Err(CommandError::text(NO_FLUSH));
         }
@@ -181,13 +182,13 @@ impl Routing {
                 guards => guards.map(|_| None),
             },
             // CLUSTER SLOTS shows a shard on its way as this frontend's, so a client would take it for scanned.
-            None if entry.name == "scan" && words[1] == "0" => map.is_served().then_some(None),
+            None if entry.begins_scan(words) => map.is_served().then_some(None),
             // It may use keys that it has not declared.
             None if commands().any(|(entry, _)| Form::of(entry.spec).is_some()) => {
                 map.enter_own().map(|guards| guards.into_iter().next())
             }
             // While the shards are closed, the outboxes drain before their subscribers move.
-            None if commands().any(|(entry, _)| entry.name == "publish") => {
+            None if commands().any(|(entry, _)| entry.is(Property::Publishes)) => {
                 map.places.iter().any(|(range, _)| map.find(range.first).is_some()).then_some(None)
             }
             None => Some(None),
@@ -245,7 +246,7 @@ impl Gateway {
 /// The session may have selected another before the cluster was divided.
 fn check_database(session: &Session, entry: &Entry) -> Result<(), CommandError> {
     let database = session.database();
-    let uses_keys = || entry.is_data() || entry.is_transactional() || entry.name == "watch";
+    let uses_keys = || entry.is_data() || entry.is_transactional() || entry.is(Property::GuardsTransaction);
     if database == Database::ZERO || entry.spec.group == "pubsub" || !uses_keys() {
         return Ok(());
     }

@@ -166,7 +166,7 @@ impl ScriptHost {
     fn admit(&mut self, words: &[Bytes]) -> Result<&'static Entry, CommandError> {
         let entry = self.resolve(words)?;
         // Since Redis 7.2 a script may call commands that block. They answer at once.
-        if entry.has(Flag::NoScript) && !entry.has(Flag::Blocking) && entry.name != "wait" {
+        if entry.has(Flag::NoScript) && !entry.has(Flag::Blocking) && !entry.is(Property::AllowedInScripts) {
             return Err(CommandError::text(NOT_ALLOWED));
         }
         if let Err(denial) = self.session.account.check(entry, words) {
@@ -216,7 +216,7 @@ impl ScriptHost {
         }
         self.show_to_monitors(&words);
         words.drain(..entry.words);
-        if entry.name == "slowlog|reset" {
+        if entry.is(Property::ClearsSlowlog) {
             return Ok(self.reset_slowlog());
         }
         let denials = search::is_query(entry).then(|| self.denials());
@@ -228,23 +228,23 @@ impl ScriptHost {
             .in_resp3(self.is_resp3);
         let coordinator = self.confinement.as_ref().map_or(&gateway.coordinator, |shard| &shard.coordinator);
         let keyspace = Keyspace { gateway, coordinator, scope, database: self.database };
-        match (entry.name, entry.spec.run) {
+        match (entry.database_operation(), entry.spec.run) {
             (_, Some(Handler::Call(parse))) => {
                 parse(args).map_or_else(refused, |mut call| scope.call(&mut call))
             }
-            ("select", _) => args.next_database("SELECT").map_or_else(refused, |database| {
-                self.database = database;
-                Ok(Reply::OK)
-            }),
+            _ if entry.is(Property::SelectsDatabase) => {
+                args.next_database("SELECT").map_or_else(refused, |database| {
+                    self.database = database;
+                    Ok(Reply::OK)
+                })
+            }
             // An HTTP client cannot know that it would see only one frontend's keys.
-            (name, _)
-                if Keyspace::serves(name)
-                    && gateway.coordinator.shards().is_some()
-                    && self.session.client.peer.ip().is_none() =>
+            (Some(_), _)
+                if gateway.coordinator.shards().is_some() && self.session.client.peer.ip().is_none() =>
             {
                 Ok(Reply::Error("ERR a script cannot list, count or flush the keys of several shards".into()))
             }
-            (name, _) if Keyspace::serves(name) => keyspace.call(name, args.rest()),
+            (Some(operation), _) => keyspace.call(operation, entry.name, args.rest()),
             _ if search::is_query(entry) && self.is_dry() => Err(Halt::NeedsThread),
             _ if search::is_query(entry) => {
                 search::parse(gateway, &self.session, entry, args, log::Context::Lua, denials)
@@ -256,16 +256,15 @@ impl ScriptHost {
             // None of these changes anything outside the run's own session.
             (_, Some(Handler::Session(run))) if !has_effects(entry) => {
                 // The others may have to wait, and must not be started twice.
-                if scope.is_inline() && !matches!(entry.name, "time" | "ping" | "echo") {
+                if scope.is_inline() && !entry.is(Property::NeverWaits) {
                     return Err(Halt::NeedsThread);
                 }
+                let shows_empty_slowlog = self.has_reset_slowlog && entry.is(Property::ShowsSlowlog);
                 let session = &mut self.session;
                 match run(&mut SessionContext { gateway, session, may_wait: false, coordinator }, args) {
-                    Ok(Pending::Ready(reply)) => Ok(match entry.name {
-                        "slowlog|len" if self.has_reset_slowlog => Reply::Integer(0),
-                        "slowlog|get" if self.has_reset_slowlog => Reply::Array(Vec::new()),
-                        _ => reply,
-                    }),
+                    Ok(Pending::Ready(Reply::Integer(_))) if shows_empty_slowlog => Ok(Reply::Integer(0)),
+                    Ok(Pending::Ready(_)) if shows_empty_slowlog => Ok(Reply::Array(Vec::new())),
+                    Ok(Pending::Ready(reply)) => Ok(reply),
                     started => scope.wait(tercet_runner::batch::finish(started)),
                 }
             }

@@ -18,6 +18,7 @@ pub(super) static AUTH: Spec = Spec {
         Property::GrantsAccess,
         Property::Secrets { after: &["auth"], count: usize::MAX },
         Property::OnSentinelPort,
+        Property::NeedsConnection,
     ],
     summary: "Authenticates the connection.",
     since: "1.0.0",

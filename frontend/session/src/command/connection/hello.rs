@@ -17,7 +17,12 @@ pub(super) static HELLO: Spec = Spec {
     flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast, Flag::NoAuth, Flag::AllowBusy],
     keys: Keys::NONE,
     tips: Tips::None,
-    properties: &[Property::Secrets { after: &["auth"], count: 2 }, Property::OnSentinelPort],
+    properties: &[
+        Property::Secrets { after: &["auth"], count: 2 },
+        Property::OnSentinelPort,
+        Property::LogsInOnRequest,
+        Property::NeedsConnection,
+    ],
     summary: "Handshakes with the server.",
     since: "6.0.0",
     run: Some(Handler::Session(run)),

@@ -1,6 +1,6 @@
 //! SELECT.
 
-use tercet_commands::{Args, CommandError, Flag, Keys, Reply, Syntax, Tips};
+use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Syntax, Tips};
 use tercet_runner::Pending;
 
 use super::ROW;
@@ -13,6 +13,7 @@ pub(super) static SELECT: Spec = Spec {
     flags: &[Flag::Loading, Flag::Stale, Flag::Fast],
     keys: Keys::NONE,
     tips: Tips::None,
+    properties: &[Property::SelectsDatabase],
     summary: "Changes the selected database.",
     since: "1.0.0",
     run: Some(Handler::Session(run)),

@@ -1,6 +1,9 @@
 //! The commands FLUSHALL and FLUSHDB.
 
-use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, ResponsePolicy, Syntax, Tips};
+use tercet_commands::{
+    Args, Category, CommandError, DatabaseOperation, Flag, Keys, Property, Reply, ResponsePolicy, Syntax,
+    Tips,
+};
 use tercet_common::Databases;
 use tercet_coordinator::Coordinator;
 use tercet_runner::{Pending, atomic};
@@ -15,7 +18,7 @@ pub(super) static FLUSHALL: Spec = Spec {
     keys: Keys::NONE,
     tips: Tips::AllShards(ResponsePolicy::AllSucceeded),
     categories: &[Category::Keyspace, Category::Dangerous],
-    properties: &[],
+    properties: &[Property::OnDatabase(DatabaseOperation::FlushAll), Property::BusyBesideAnyScript],
     group: "server",
     summary: "Removes all keys from all databases.",
     since: "1.0.0",
@@ -30,6 +33,7 @@ pub(super) static FLUSHDB: Spec = Spec {
     syntax: Syntax("[ASYNC | SYNC]"),
     keys: Keys::NONE,
     tips: Tips::AllShards(ResponsePolicy::AllSucceeded),
+    properties: &[Property::OnDatabase(DatabaseOperation::Flush)],
     summary: "Remove all keys from the current database.",
     run: Some(Handler::Data(|coordinator, args| {
         let selected = args.database().into();

@@ -1,7 +1,10 @@
 //! KEYS, RANDOMKEY and DBSIZE, which list, sample and count the keys of a database.
 
 use tercet_commands::glob::glob_match;
-use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, ResponsePolicy, Syntax, Tips};
+use tercet_commands::{
+    Args, Category, CommandError, DatabaseOperation, Flag, Keys, Property, Reply, ResponsePolicy, Syntax,
+    Tips,
+};
 use tercet_common::{Database, KeyFilter, KeyHash, PartitionId};
 use tercet_coordinator::{Accuracy, Coordinator, OpError, RowId};
 use tercet_runner::Pending;
@@ -17,7 +20,7 @@ pub(super) static KEYS: Spec = Spec {
     keys: Keys::NONE,
     tips: Tips::AllShards(ResponsePolicy::Concatenate),
     categories: &[Category::Keyspace, Category::Dangerous],
-    properties: &[],
+    properties: &[Property::OnDatabase(DatabaseOperation::List)],
     group: "generic",
     summary: "Returns all key names that match a pattern.",
     since: "1.0.0",
@@ -35,6 +38,7 @@ pub(super) static RANDOMKEY: Spec = Spec {
     keys: Keys::NONE,
     tips: Tips::AllShards(ResponsePolicy::Special),
     categories: &[Category::Keyspace],
+    properties: &[Property::OnDatabase(DatabaseOperation::Sample)],
     summary: "Returns a random key name from the database.",
     complexity: "O(1)",
     notes: "The first key behind a random place, so not every key is equally likely.",
@@ -50,6 +54,7 @@ pub(super) static DBSIZE: Spec = Spec {
     keys: Keys::NONE,
     tips: Tips::AllShards(ResponsePolicy::Sum),
     categories: &[Category::Keyspace],
+    properties: &[Property::OnDatabase(DatabaseOperation::Count)],
     group: "server",
     summary: "Returns the number of keys in the database.",
     complexity: "O(N) with N being the number of keys in the database.",

@@ -1,6 +1,8 @@
 //! The command SWAPDB.
 
-use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, Syntax, Tips};
+use tercet_commands::{
+    Args, Category, CommandError, DatabaseOperation, Flag, Keys, Property, Reply, Syntax, Tips,
+};
 use tercet_common::Database;
 use tercet_coordinator::Coordinator;
 use tercet_runner::Pending;
@@ -15,7 +17,7 @@ pub(super) static SWAPDB: Spec = Spec {
     keys: Keys::NONE,
     tips: Tips::None,
     categories: &[Category::Keyspace, Category::Dangerous],
-    properties: &[],
+    properties: &[Property::OnDatabase(DatabaseOperation::Swap), Property::BusyBesideAnyScript],
     group: "server",
     summary: "Swaps two Redis databases.",
     since: "4.0.0",

@@ -1,7 +1,9 @@
 //! PUBSUB and its subcommands.
 
 use tercet_commands::glob::glob_match;
-use tercet_commands::{Args, CommandError, Flag, Keys, Reply, Syntax, Tips, wrong_subcommand_arity};
+use tercet_commands::{
+    Args, CommandError, Flag, Keys, Property, Reply, Syntax, Tips, wrong_subcommand_arity,
+};
 use tercet_coordinator::Coordinator;
 use tercet_messaging::channels::Kind;
 use tercet_runner::Pending;
@@ -30,6 +32,7 @@ pub(super) static PUBSUB: Spec = Spec {
     flags: &[],
     keys: Keys::NONE,
     tips: Tips::None,
+    properties: &[Property::CoversOneFrontend],
     summary: "A container for commands that inspect subscriptions.",
     complexity: "Depends on subcommand.",
     subcommands: &[

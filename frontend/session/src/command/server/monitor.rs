@@ -1,6 +1,6 @@
 //! MONITOR.
 
-use tercet_commands::{Args, CommandError, Keys, Reply, Syntax, Tips};
+use tercet_commands::{Args, CommandError, Keys, Property, Reply, Syntax, Tips};
 use tercet_runner::Pending;
 
 use super::ROW;
@@ -11,6 +11,7 @@ pub(super) static MONITOR: Spec = Spec {
     syntax: Syntax::NONE,
     keys: Keys::NONE,
     tips: Tips::None,
+    properties: &[Property::StartsStream],
     summary: "Streams the commands that clients send.",
     since: "1.0.0",
     notes: "Shows commands as they start, which for different clients need not be the order in which they \

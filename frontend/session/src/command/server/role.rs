@@ -15,7 +15,12 @@ pub(super) static ROLE: Spec = Spec {
     keys: Keys::NONE,
     tips: Tips::None,
     categories: &[Category::Admin, Category::Dangerous],
-    properties: &[Property::NeedsNoUserCheck, Property::Diagnostic, Property::OnSentinelPort],
+    properties: &[
+        Property::NeedsNoUserCheck,
+        Property::Diagnostic,
+        Property::OnSentinelPort,
+        Property::OpenToDiscovery,
+    ],
     summary: "Returns the replication role.",
     since: "2.8.12",
     notes: "A master, unless [the settings or cluster mode](frontends.md#roles) make it a replica. It does not list the workers that keep the copies.",

@@ -1,6 +1,6 @@
 //! The commands SAVE, BGSAVE, BGREWRITEAOF and LASTSAVE.
 
-use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, Syntax, Tips};
+use tercet_commands::{Args, Category, CommandError, Flag, Keys, Property, Reply, Syntax, Tips};
 use tercet_runner::{Pending, atomic};
 use tokio::sync::oneshot;
 
@@ -14,6 +14,7 @@ pub(super) static SAVE: Spec = Spec {
     flags: &[Flag::Admin, Flag::NoScript, Flag::NoAsyncLoading, Flag::NoMulti],
     keys: Keys::NONE,
     tips: Tips::None,
+    properties: &[Property::CoversOneFrontend],
     summary: "Writes a snapshot to a file, and waits until it is complete.",
     since: "1.0.0",
     complexity: "O(N) for N keys",
@@ -29,6 +30,7 @@ pub(super) static BGSAVE: Spec = Spec {
     flags: &[Flag::Admin, Flag::NoScript, Flag::NoAsyncLoading],
     keys: Keys::NONE,
     tips: Tips::None,
+    properties: &[Property::CoversOneFrontend],
     summary: "Writes a snapshot to a file in the background.",
     since: "1.0.0",
     notes: "[Writes no file](backup.md#save-and-bgsave) without `snapshot-dir`.",
@@ -42,6 +44,7 @@ pub(super) static BGREWRITEAOF: Spec = Spec {
     syntax: Syntax::NONE,
     keys: Keys::NONE,
     tips: Tips::None,
+    properties: &[],
     summary: "Does nothing: the logs are compacted all the time.",
     notes: "Succeeds at once and writes no file.",
     run: Some(Handler::Session(rewrite)),

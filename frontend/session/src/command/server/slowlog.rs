@@ -1,7 +1,8 @@
 //! SLOWLOG.
 
 use tercet_commands::{
-    Args, CommandError, Flag, Keys, Reply, ResponsePolicy, Syntax, Tips, parse_i64, wrong_subcommand_arity,
+    Args, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Syntax, Tips, parse_i64,
+    wrong_subcommand_arity,
 };
 use tercet_runner::Pending;
 
@@ -32,6 +33,7 @@ pub(super) static SLOWLOG: Spec = Spec {
             flags: FLAGS,
             keys: Keys::NONE,
             tips: Tips::AllNodes(ResponsePolicy::Concatenate),
+            properties: &[Property::ShowsSlowlog],
             summary: "Returns the slow log's entries.",
             since: "2.2.12",
             complexity: "O(N) where N is the number of entries returned",
@@ -49,6 +51,7 @@ pub(super) static SLOWLOG: Spec = Spec {
             flags: FLAGS,
             keys: Keys::NONE,
             tips: Tips::AllNodes(ResponsePolicy::Sum),
+            properties: &[Property::ShowsSlowlog],
             summary: "Returns the number of entries in the slow log.",
             since: "2.2.12",
             run: Some(Handler::Session(len)),
@@ -61,6 +64,7 @@ pub(super) static SLOWLOG: Spec = Spec {
             flags: FLAGS,
             keys: Keys::NONE,
             tips: Tips::AllNodes(ResponsePolicy::AllSucceeded),
+            properties: &[Property::ClearsSlowlog],
             summary: "Clears all entries from the slow log.",
             since: "2.2.12",
             complexity: "O(N) where N is the number of entries in the slowlog",

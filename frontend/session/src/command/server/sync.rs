@@ -47,7 +47,7 @@ pub(super) static SYNC: Spec = Spec {
     flags: &[Flag::Admin, Flag::NoScript, Flag::NoAsyncLoading, Flag::NoMulti],
     keys: Keys::NONE,
     tips: Tips::None,
-    properties: &[Property::ReadsAllKeys],
+    properties: &[Property::ReadsAllKeys, Property::NeedsConnection],
     summary: "Sends all keys and functions as an RDB file.",
     since: "1.0.0",
     complexity: "O(N) for N keys",

@@ -13,7 +13,7 @@ pub(super) static TIME: Spec = Spec {
     flags: &[Flag::Loading, Flag::Stale, Flag::Fast],
     keys: Keys::NONE,
     tips: Tips::None,
-    properties: &[Property::NeedsNoUserCheck, Property::Diagnostic],
+    properties: &[Property::NeedsNoUserCheck, Property::Diagnostic, Property::NeverWaits],
     summary: "Returns the server time.",
     since: "2.6.0",
     run: Some(Handler::Session(run)),

@@ -21,7 +21,12 @@ pub(super) static WAIT: Spec = Spec {
     keys: Keys::NONE,
     tips: Tips::AllShards(ResponsePolicy::Min),
     categories: &[Category::Connection],
-    properties: &[Property::NeedsNoUserCheck, Property::WaitsForReplicas],
+    properties: &[
+        Property::NeedsNoUserCheck,
+        Property::WaitsForReplicas,
+        Property::CoversOneFrontend,
+        Property::AllowedInScripts,
+    ],
     group: "generic",
     summary: "Blocks until the asynchronous replication of all preceding write commands sent by the \
               connection is completed.",
@@ -38,6 +43,7 @@ pub(super) static WAITAOF: Spec = Spec {
     syntax: Syntax("numlocal numreplicas milliseconds"),
     keys: Keys::NONE,
     tips: Tips::AllShards(ResponsePolicy::Min),
+    properties: &[Property::NeedsNoUserCheck, Property::WaitsForReplicas, Property::CoversOneFrontend],
     summary: "Blocks until all of the preceding write commands sent by the connection are written to the \
               append-only file of the master and/or replicas.",
     since: "7.2.0",

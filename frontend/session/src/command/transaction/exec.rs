@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tercet_commands::{Args, CommandError, Flag, Reply, Syntax, Tips, wrong_arity};
+use tercet_commands::{
+    Args, CommandError, DatabaseOperation, Flag, Property, Reply, Syntax, Tips, wrong_arity,
+};
 use tercet_common::UnixMillis;
 use tercet_coordinator::Coordinator;
 use tercet_runner::Pending;
@@ -28,6 +30,7 @@ pub(super) static EXEC: Spec = Spec {
     flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::SkipSlowlog],
     keys: tercet_commands::Keys::NONE,
     tips: Tips::None,
+    properties: &[Property::NeverQueued, Property::RunsQueue, Property::NeedsConnection],
     summary: "Executes all commands in a transaction.",
     complexity: "Depends on commands in the transaction",
     run: Some(Handler::Session(exec)),
@@ -106,11 +109,13 @@ fn step(
     if let Some(form) = Form::of(entry.spec) {
         return QueuedCommand::Program(Box::pin(Invocation::new(context, form, args).into_program()));
     }
+    if let Some(operation) = entry.database_operation() {
+        return on_keyspace(context, operation, args);
+    }
     match entry.spec.run {
         Some(Handler::Call(parse)) => {
             parse(args).map_or_else(|error| QueuedCommand::Started(Err(error)), QueuedCommand::Call)
         }
-        Some(Handler::Data(_)) if Keyspace::serves(entry.name) => on_keyspace(context, entry.name, args),
         Some(Handler::Data(run)) => {
             let when = if entry.has(Flag::Write) { When::Between } else { When::After };
             QueuedCommand::Outside(when, Box::new(move |coordinator| run(coordinator, args)))
@@ -132,25 +137,27 @@ fn step(
 /// Returns when, relative to its transaction, a queued command about the server runs. Returns
 /// `None` for one that needs the connection's own session.
 fn when(entry: &Entry, place: QueuePosition) -> Option<When> {
-    match (entry.spec.group, entry.name) {
-        ("connection" | "transactions" | "pubsub", _) | (_, "monitor") => None,
+    match entry.spec.group {
+        "connection" | "transactions" | "pubsub" => None,
+        _ if entry.is(Property::StartsStream) => None,
         // Queries have to see which indexes exist at their places.
-        (search::GROUP, _) if entry.has(Flag::Write) => Some(When::Between),
+        search::GROUP if entry.has(Flag::Write) => Some(When::Between),
         _ if place.is_unconditional => Some(When::Before),
-        (_, "script|load") if place.precedes_script => Some(When::Before),
+        _ if place.precedes_script && entry.is(Property::StoresScript) => Some(When::Before),
         // The script has to see which code is stored by then.
-        (_, name) if place.precedes_script && (entry.has(Flag::Write) || name == "script|flush") => {
+        _ if place.precedes_script && (entry.has(Flag::Write) || entry.is(Property::DeletesScripts)) => {
             Some(When::Between)
         }
         _ => Some(When::After),
     }
 }
 
-fn on_keyspace(context: &SessionContext<'_>, name: &'static str, mut args: Args) -> QueuedCommand {
+fn on_keyspace(context: &SessionContext<'_>, operation: DatabaseOperation, mut args: Args) -> QueuedCommand {
     let (gateway, coordinator) = (context.gateway.clone(), context.coordinator.clone());
-    let (database, args) = (args.database(), args.rest());
+    let (name, database, args) = (args.name(), args.database(), args.rest());
     let run = move |scope: &Arc<Scope>| {
-        Keyspace { gateway: &gateway, coordinator: &coordinator, scope, database }.call(name, args.clone())
+        let keyspace = Keyspace { gateway: &gateway, coordinator: &coordinator, scope, database };
+        keyspace.call(operation, name, args.clone())
     };
     let program = Program { keys: Keys::default(), run: Box::new(run) };
     QueuedCommand::Program(Box::pin(std::future::ready(Ok(program))))

@@ -1,6 +1,6 @@
 //! The commands WATCH and UNWATCH.
 
-use tercet_commands::{Args, CommandError, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
+use tercet_commands::{Args, CommandError, KeyFlags, KeySpec, Keys, Property, Reply, Syntax, Tips};
 use tercet_runner::{Pending, atomic, check_key_count};
 
 use super::MULTI;
@@ -12,6 +12,7 @@ pub(super) static WATCH: Spec = Spec {
     syntax: Syntax("key [key ...]"),
     keys: Keys(&[KeySpec::range(1, -1, KeyFlags::INSPECT)]),
     tips: Tips::None,
+    properties: &[Property::NeverQueued, Property::GuardsTransaction, Property::NeedsConnection],
     summary: "Monitors changes to keys to determine the execution of a transaction.",
     since: "2.2.0",
     complexity: "O(1) for every key.",

@@ -1,6 +1,6 @@
 //! CLIENT SETNAME, GETNAME, SETINFO: what a client says of itself.
 
-use tercet_commands::{Args, CommandError, Keys, Reply, ResponsePolicy, Syntax, Tips, quoted};
+use tercet_commands::{Args, CommandError, Keys, Property, Reply, ResponsePolicy, Syntax, Tips, quoted};
 use tercet_runner::Pending;
 
 use super::super::ROW;
@@ -15,6 +15,7 @@ pub(super) static SETNAME: Spec = Spec {
     syntax: Syntax("name"),
     keys: Keys::NONE,
     tips: Tips::AllNodes(ResponsePolicy::AllSucceeded),
+    properties: &[Property::OpenToDiscovery],
     summary: "Sets the connection name.",
     since: "2.6.9",
     run: Some(Handler::Session(set_name)),
@@ -27,6 +28,7 @@ pub(super) static GETNAME: Spec = Spec {
     syntax: Syntax::NONE,
     keys: Keys::NONE,
     tips: Tips::None,
+    properties: &[Property::OpenToDiscovery],
     summary: "Returns the name of the connection.",
     since: "2.6.9",
     run: Some(Handler::Session(get_name)),
@@ -39,6 +41,7 @@ pub(super) static SETINFO: Spec = Spec {
     syntax: Syntax("<LIB-NAME name | LIB-VER version>"),
     keys: Keys::NONE,
     tips: Tips::AllNodes(ResponsePolicy::AllSucceeded),
+    properties: &[Property::OpenToDiscovery],
     summary: "Sets information specific to the client or connection.",
     since: "7.2.0",
     run: Some(Handler::Session(set_info)),

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
-use tercet_commands::{Args, CommandError, Keys, Reply, Syntax, Tips, parse_i64, quoted};
+use tercet_commands::{Args, CommandError, Keys, Property, Reply, Syntax, Tips, parse_i64, quoted};
 use tercet_messaging::channels::Kind;
 use tercet_messaging::tracking::{Mode, Tracker};
 use tercet_runner::Pending;
@@ -20,6 +20,7 @@ pub(super) static ID: Spec = Spec {
     syntax: Syntax::NONE,
     keys: Keys::NONE,
     tips: Tips::None,
+    properties: &[Property::OpenToDiscovery],
     summary: "Returns the unique client ID of the connection.",
     since: "5.0.0",
     run: Some(Handler::Session(id)),
@@ -32,6 +33,7 @@ pub(super) static INFO: Spec = Spec {
     syntax: Syntax::NONE,
     keys: Keys::NONE,
     tips: Tips::None,
+    properties: &[Property::ShowsBuffers],
     summary: "Returns information about the connection.",
     since: "6.2.0",
     run: Some(Handler::Session(info)),
@@ -45,6 +47,7 @@ pub(super) static LIST: Spec = Spec {
     flags: ADMIN,
     keys: Keys::NONE,
     tips: Tips::None,
+    properties: &[Property::ShowsBuffers],
     summary: "Lists open connections.",
     since: "2.4.0",
     complexity: "O(N) where N is the number of client connections",

@@ -23,7 +23,7 @@ pub(super) static CLIENT: Spec = Spec {
     keys: Keys::NONE,
     tips: Tips::None,
     categories: &[],
-    properties: &[Property::OnSentinelPort],
+    properties: &[Property::OnSentinelPort, Property::KeepsCachingChoice],
     summary: "A container for client connection commands.",
     since: "2.4.0",
     complexity: "Depends on subcommand.",

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use tercet_commands::{Args, CommandError, Keys, Reply, Syntax, Tips};
+use tercet_commands::{Args, CommandError, Keys, Property, Reply, Syntax, Tips};
 use tercet_runner::Pending;
 
 use super::super::ROW;
@@ -16,6 +16,7 @@ pub(super) static REPLY: Spec = Spec {
     syntax: Syntax("<ON | OFF | SKIP>"),
     keys: Keys::NONE,
     tips: Tips::None,
+    properties: &[Property::SetsReplyMode, Property::NeedsConnection],
     summary: "Instructs the server whether to reply to commands.",
     since: "3.2.0",
     run: Some(Handler::Session(reply)),

@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use tercet_commands::{Args, CommandError, Keys, Reply, Syntax, Tips, parse_i64, wrong_subcommand_arity};
+use tercet_commands::{
+    Args, CommandError, Keys, Property, Reply, Syntax, Tips, parse_i64, wrong_subcommand_arity,
+};
 use tercet_runner::Pending;
 
 use super::super::ROW;
@@ -31,6 +33,7 @@ pub(super) static UNPAUSE: Spec = Spec {
     flags: ADMIN,
     keys: Keys::NONE,
     tips: Tips::None,
+    properties: &[Property::EndsPause],
     summary: "Resumes processing commands from paused clients.",
     since: "6.2.0",
     complexity: "O(N) where N is the number of client connections",

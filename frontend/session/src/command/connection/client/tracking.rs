@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tercet_commands::{Args, CommandError, Keys, Reply, Syntax, Tips, quoted};
+use tercet_commands::{Args, CommandError, Keys, Property, Reply, Syntax, Tips, quoted};
 use tercet_messaging::inbox::Inbox;
 use tercet_messaging::tracking::{Mode, Prefixes, Tracker};
 use tercet_runner::Pending;
@@ -22,6 +22,7 @@ pub(super) static TRACKING: Spec = Spec {
     syntax: Syntax("<ON | OFF> [REDIRECT client-id] [BCAST | OPTIN | OPTOUT] [PREFIX prefix ...] [NOLOOP]"),
     keys: Keys::NONE,
     tips: Tips::None,
+    properties: &[Property::ChangesTracking, Property::OpenToDiscovery],
     summary: "Turns invalidation messages for a client-side cache on or off.",
     since: "6.0.0",
     notes: "May invalidate more than Redis would: see [client-side caching](messaging.md#client-side-caching).",
@@ -35,6 +36,7 @@ pub(super) static CACHING: Spec = Spec {
     syntax: Syntax("<YES | NO>"),
     keys: Keys::NONE,
     tips: Tips::None,
+    properties: &[Property::ChangesTracking],
     summary: "Says whether the keys of the next command are tracked.",
     since: "6.0.0",
     run: Some(Handler::Session(caching)),

@@ -11,7 +11,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tercet_commands::glob::glob_match;
-use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, Syntax, Tips};
+use tercet_commands::{
+    Args, Category, CommandError, DatabaseOperation, Flag, Keys, Property, Reply, Syntax, Tips,
+};
 use tercet_common::{DataType, Database, KeyFilter, ListedKey};
 use tercet_coordinator::read_ahead::{self, Ahead};
 use tercet_coordinator::{Coordinator, OpError};
@@ -29,7 +31,7 @@ pub(super) static SCAN: Spec = Spec {
     keys: Keys::NONE,
     tips: Tips::Special,
     categories: &[Category::Keyspace],
-    properties: &[],
+    properties: &[Property::OnDatabase(DatabaseOperation::Page)],
     group: "generic",
     summary: "Iterates over the key names in the database.",
     since: "2.8.0",

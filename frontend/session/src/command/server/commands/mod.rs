@@ -24,7 +24,12 @@ pub(super) static COMMAND: Spec = Spec {
     keys: Keys::NONE,
     tips: Tips::None,
     categories: &[Category::Connection],
-    properties: &[Property::NeedsNoUserCheck, Property::Diagnostic, Property::OnSentinelPort],
+    properties: &[
+        Property::NeedsNoUserCheck,
+        Property::Diagnostic,
+        Property::OnSentinelPort,
+        Property::HintsAtClusterClient,
+    ],
     summary: "Returns detailed information about all commands.",
     since: "2.8.13",
     complexity: "O(N) where N is the total number of commands",

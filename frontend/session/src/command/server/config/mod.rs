@@ -42,6 +42,7 @@ pub(super) static CONFIG: Spec = Spec {
             flags: FLAGS,
             keys: Keys::NONE,
             tips: Tips::None,
+            properties: &[Property::HintsAtDataServer],
             summary: "Returns the effective values of configuration parameters.",
             since: "2.0.0",
             complexity: "O(N) when N is the number of configuration parameters provided",

@@ -32,6 +32,7 @@ pub(super) static INFO: Spec = Spec {
         Property::Diagnostic,
         Property::Probe,
         Property::OnSentinelPort,
+        Property::OpenToDiscovery,
     ],
     summary: "Returns information and statistics about the server.",
     since: "1.0.0",

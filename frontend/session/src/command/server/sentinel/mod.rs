@@ -51,7 +51,7 @@ const fn question(
         flags,
         keys: Keys::NONE,
         tips: Tips::None,
-        properties: &[Property::NeedsNoUserCheck],
+        properties: &[Property::NeedsNoUserCheck, Property::OpenToDiscovery],
         summary,
         since: "2.8.4",
         run: Some(Handler::Session(run)),
@@ -88,7 +88,7 @@ pub(super) static SENTINEL: Spec = Spec {
             )
         },
         &Spec {
-            properties: &[Property::NeedsNoUserCheck],
+            properties: &[Property::NeedsNoUserCheck, Property::OpenToDiscovery],
             run: Some(Handler::Session(|context, _| help(context, "sentinel"))),
             ..HELP
         },
