@@ -75,7 +75,6 @@ impl Options {
     const DEFAULT: Self = Self { error_rate: 0.01, capacity: 100, expansion: None, scales: true };
 
     fn create(self, view: &mut View<'_>) -> Result<(), CommandError> {
-        view.admit_bloom()?;
         let expansion = if self.scales { self.expansion.unwrap_or(EXPANSION_DEFAULT) } else { 0 };
         let bloom = Bloom::new(self.error_rate, self.capacity, expansion);
         view.set_value(0, Value::Bloom(bloom.or(Err(error("ERR could not create filter")))?));

@@ -55,7 +55,6 @@ fn loadchunk(mut args: Args) -> Result<Call, CommandError> {
     Ok(Call::update(key, move |view| {
         match (view.bloom_mut(0)?, cursor) {
             (None, Bloom::HEADER_CURSOR) => {
-                view.admit_bloom()?;
                 view.set_value(0, Value::Bloom(Bloom::from_header(&piece).or(Err(BAD_DATA))?));
             }
             (None, _) => return Err(NOT_FOUND),

@@ -8,8 +8,8 @@ use tercet_common::pages::{self, MemorySource, Pager, Source};
 use tercet_common::value::{Bloom, BloomError, Open};
 use tercet_common::{DataType, Database, Incarnation, Key, Value};
 
-use crate::testing::{Store, call, words};
-use crate::{Limits, Random, Reply, Server, Slot, View, rdb};
+use crate::testing::{Store, words};
+use crate::{Limits, Reply, rdb};
 
 fn filled(mut bloom: Bloom, items: Range<u64>) -> Bloom {
     items.for_each(|item| _ = bloom.insert(&item.to_be_bytes()).unwrap());
@@ -86,31 +86,6 @@ fn wrong_arguments_and_types_are_refused() {
         bf.exists k a                   => #false
         ",
     );
-}
-
-#[test]
-fn no_filter_is_created_while_a_worker_cannot_store_it() {
-    struct Mixed;
-    impl Server for Mixed {
-        fn refuses_bloom_filters(&self) -> bool {
-            true
-        }
-    }
-    let restore = format!("restore k 0 \"{}\" replace", rdb::dump(&Value::Bloom(large())).escape_ascii());
-    for line in [
-        "bf.reserve k 0.1 1",
-        "bf.add k a",
-        "bf.madd k a",
-        "bf.insert k items a",
-        "bf.loadchunk k 1 x",
-        &restore,
-    ] {
-        let (mut call, mut random) = (call(line), Random::new(1));
-        let mut slots = [Slot::whole(call.keys[0].key.clone(), None)];
-        let mut view =
-            View::new(&mut slots, Store::START, &mut random, Limits::default()).with_server(&Mixed);
-        assert!(call.run(&mut view).unwrap_err().line().contains("upgrade all workers"), "{line}");
-    }
 }
 
 #[test]

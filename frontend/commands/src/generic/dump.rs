@@ -114,9 +114,6 @@ fn restore(mut args: Args) -> Result<Call, CommandError> {
                 return busy();
             }
             let (value, deadline) = parse(&ttl, &payload, options, &view.limits, clock)?;
-            if matches!(value, Value::Bloom(_)) {
-                view.admit_bloom()?;
-            }
             Ok(put(view, value, deadline, options.usage))
         }));
     }

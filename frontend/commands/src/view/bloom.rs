@@ -7,16 +7,6 @@ use super::View;
 use crate::CommandError;
 
 impl View<'_> {
-    /// Fails unless all workers can store Bloom filters. Call it before creating a filter: an earlier
-    /// release's worker would accept it into the transaction log, and then refuse its row at every
-    /// checkpoint.
-    pub(crate) fn admit_bloom(&self) -> Result<(), CommandError> {
-        if self.server.refuses_bloom_filters() {
-            return Err(CommandError::text("ERR upgrade all workers before creating a Bloom filter"));
-        }
-        Ok(())
-    }
-
     pub fn bloom(&self, at: usize) -> Result<Option<&Bloom>, CommandError> {
         match self.entry(at).map(|entry| &entry.value) {
             None => Ok(None),
