@@ -8,6 +8,7 @@
 //! `socket` deals with clients that do not read their replies.
 
 pub mod connection;
+mod earlier;
 pub mod handover;
 mod inline;
 pub mod output;

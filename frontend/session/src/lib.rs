@@ -17,6 +17,7 @@ pub mod command;
 mod discovery;
 pub mod dispatch;
 mod document;
+mod earlier;
 pub mod encode;
 pub mod exchange;
 pub mod failover;

@@ -10,6 +10,7 @@ use tercet_coordinator::replication::SourceStatus;
 use tercet_coordinator::status::{FrontendStatus, is_same_address};
 
 use crate::clients::Peer;
+use crate::earlier;
 use crate::gateway::Gateway;
 
 /// The address that a second site reports for its master. It does not know where its source is, since the importer
@@ -67,10 +68,10 @@ impl Roles {
         let mut frontends = gateway.failover.frontends();
         frontends.retain(|it| it.active || it.ready || is_sharded && it.name == name);
         frontends.sort_by_key(|it| !it.active);
-        // A standby of release 0.5 does not give its name.
-        let is_local = |it: &FrontendStatus| it.address == peer.local || sentinel_address(it) == peer.local;
-        let asked =
-            frontends.iter().position(|it| it.name == name).or_else(|| frontends.iter().position(is_local));
+        let asked = frontends
+            .iter()
+            .position(|it| it.name == name)
+            .or_else(|| earlier::unnamed_standby(&frontends, peer));
 
         // Cluster clients find a successor only among the replicas, and read only slots that have a master.
         let is_cluster = gateway.is_cluster();

@@ -20,16 +20,12 @@ use tercet_session::routing::client_hints::ClientHints;
 use tercet_session::{ReplyMode, Session, SyncOptions, Version};
 
 use super::Subscriptions;
+use crate::earlier::OPEN_PATTERN_BIT;
 
 /// The modes of CLIENT REPLY. A saved session stores an index into this array, as it does for
 /// [`TRACKING_MODES`], so the order must not change.
 const REPLY_MODES: [ReplyMode; 4] = [ReplyMode::On, ReplyMode::Off, ReplyMode::SkipNext, ReplyMode::Skip];
 const TRACKING_MODES: [Mode; 4] = [Mode::Default, Mode::OptIn, Mode::OptOut, Mode::Broadcast];
-
-/// The bit that marks a saved pattern subscription of a client that has not logged in, in place of the bit of
-/// [`Kind::Pattern`]. With the ordinary bit, release 0.5 would match that client's patterns against the
-/// messages of applications. It ignores a subscription with this bit.
-const OPEN_PATTERN_BIT: u32 = 8;
 
 /// How long a restored tracking client waits for the client that receives its invalidations
 /// (REDIRECT), which is moving to this gateway too.

@@ -1,10 +1,9 @@
 //! FOLLOW, on which `tercet import --follow`, `tercet promote` and `tercet demote` are built. Its subcommands
-//! BEGIN, LOAD, FINISH and APPLY are the stream of release 0.5.
+//! BEGIN, LOAD, FINISH and APPLY are the stream of release 0.5.0, and have their handlers in [`crate::earlier`].
 //!
 //! A frame or the steps may be divided anywhere, so that no argument exceeds `value-bytes-max`.
 
 use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Syntax, Tips};
-use tercet_coordinator::databases::role::Role;
 use tercet_coordinator::{Busy, OpError};
 use tercet_followers::{Applied, Part};
 use tercet_runner::{Failure, Pending, atomic};
@@ -13,6 +12,7 @@ use super::sentinel::events::announce_site_role;
 use super::{HELP, ROW};
 use crate::command::help::help;
 use crate::command::{Handler, SessionContext, Spec};
+use crate::earlier::{apply_steps, begin_stream};
 use crate::gateway::Gateway;
 
 const NAME_BYTES_MAX: usize = 256;
@@ -55,7 +55,7 @@ pub(super) static FOLLOW: Spec = Spec {
             tips: Tips::None,
             properties: &[Property::ChangesAllKeys],
             summary: "Applies transactions of the source.",
-            run: Some(Handler::Session(|context, args| apply(context, args, Part::Writes))),
+            run: Some(Handler::Session(|context, args| apply_steps(context, args, Part::Writes))),
             ..STEPS
         },
         &Spec {
@@ -66,7 +66,7 @@ pub(super) static FOLLOW: Spec = Spec {
             tips: Tips::None,
             properties: &[Property::ChangesAllKeys],
             summary: "Prepares for a snapshot of the source.",
-            run: Some(Handler::Session(begin)),
+            run: Some(Handler::Session(begin_stream)),
             ..OWN
         },
         &Spec {
@@ -97,7 +97,7 @@ pub(super) static FOLLOW: Spec = Spec {
             tips: Tips::None,
             properties: &[Property::ChangesAllKeys],
             summary: "Puts the snapshot in the place of the cluster's data.",
-            run: Some(Handler::Session(|context, args| apply(context, args, Part::SnapshotEnd))),
+            run: Some(Handler::Session(|context, args| apply_steps(context, args, Part::SnapshotEnd))),
             ..STEPS
         },
         &Spec {
@@ -129,7 +129,7 @@ pub(super) static FOLLOW: Spec = Spec {
             tips: Tips::None,
             properties: &[Property::ChangesAllKeys],
             summary: "Stores a part of the snapshot beside the cluster's data.",
-            run: Some(Handler::Session(|context, args| apply(context, args, Part::Snapshot))),
+            run: Some(Handler::Session(|context, args| apply_steps(context, args, Part::Snapshot))),
             ..STEPS
         },
         &Spec {
@@ -170,7 +170,7 @@ pub(super) static FOLLOW: Spec = Spec {
 
 /// Takes the next argument as the identity of a cluster or as a cursor, which must be short and printable
 /// ASCII.
-fn next_name(args: &mut Args) -> Result<String, CommandError> {
+pub(crate) fn next_name(args: &mut Args) -> Result<String, CommandError> {
     let name = args.next_bytes()?;
     match (1..=NAME_BYTES_MAX).contains(&name.len()) && name.iter().all(u8::is_ascii_graphic) {
         true => Ok(String::from_utf8_lossy(&name).into_owned()),
@@ -199,14 +199,6 @@ fn status(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandE
     }))
 }
 
-fn begin(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
-    let (source, role, cursor) = (next_name(&mut args)?, next_name(&mut args)?, next_name(&mut args)?);
-    let (gateway, is_primary) = (context.gateway.clone(), role == Role::Primary.name());
-    Ok(atomic::start(
-        async move { gateway.site.begin(source, is_primary, &cursor).await.map(|()| Reply::OK) },
-    ))
-}
-
 fn hello(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
     let (site, frame_bytes_max) = (context.gateway.site.clone(), frame_bytes_max(context.gateway));
     Ok(Pending::later(async move {
@@ -232,11 +224,11 @@ fn forget(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, C
 
 /// Returns a BUSY error for new steps while a search index has yet to take in earlier ones, and `None`
 /// otherwise.
-fn wait_for_indexes(gateway: &Gateway) -> Option<Pending> {
+pub(crate) fn wait_for_indexes(gateway: &Gateway) -> Option<Pending> {
     gateway.indexes.are_behind(0).then(|| Err(Failure::from(OpError::Busy(Busy::Indexing))).into())
 }
 
-async fn reread(gateway: &Gateway, applied: Applied) {
+pub(crate) async fn reread(gateway: &Gateway, applied: Applied) {
     if applied.functions {
         gateway.scripting.functions.reread().await;
     }
@@ -254,19 +246,6 @@ fn take(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Com
         let outcome = Box::pin(gateway.site.take(&frame, &mut applied)).await;
         reread(&gateway, applied).await;
         outcome.map(|wants_promotion| Reply::Integer(wants_promotion.into()))
-    }))
-}
-
-fn apply(context: &mut SessionContext<'_>, mut args: Args, part: Part) -> Result<Pending, CommandError> {
-    let (gateway, from, to) = (context.gateway.clone(), next_name(&mut args)?, next_name(&mut args)?);
-    if let Some(refusal) = wait_for_indexes(&gateway) {
-        return Ok(refusal);
-    }
-    let (steps, mut applied) = (args.rest().concat(), Applied::default());
-    Ok(atomic::start(async move {
-        let outcome = gateway.site.apply(part, (&from, &to), steps, &mut applied).await;
-        reread(&gateway, applied).await;
-        outcome.map(|()| Reply::OK)
     }))
 }
 

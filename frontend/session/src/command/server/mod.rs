@@ -5,7 +5,7 @@ mod cluster;
 pub(crate) mod commands;
 mod config;
 mod debug;
-mod follow;
+pub(crate) mod follow;
 mod info;
 mod latency;
 mod lolwut;

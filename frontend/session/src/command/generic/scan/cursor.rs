@@ -7,24 +7,14 @@
 //! └──────────┴─────────────────────┴────────┴────────┴─────────┘
 //! ```
 //!
-//! During an upgrade, clients bring cursors of releases up to 0.6, which have 52 bits:
-//!
-//! ```text
-//!  51      42 41                         12 11                0
-//! ┌──────────┬─────────────────────────────┬───────────────────┐
-//! │partition │ 30 bits of the hash         │ number            │
-//! └──────────┴─────────────────────────────┴───────────────────┘
-//! ```
-//!
-//! Those releases use every value, so the two forms cannot be told apart in all cases. An old cursor looks like a
-//! new one only if it is in the first 16 partitions, and its frontend has given the scan one of the last 16 of
-//! 4,095 numbers. That is one in 16,000, and none before that frontend's 4,080th scan. In the other direction, an old
-//! frontend takes a new cursor for an earlier place, so it repeats keys and misses none.
+//! A number without the mark is [a cursor of an earlier release](earlier::scan_position).
 
 use tercet_commands::CommandError;
 use tercet_common::{KeyHash, ListedKey, PARTITIONS, PartitionId};
 use tercet_coordinator::RowId;
 use tercet_coordinator::read_ahead::{NUMBER_BITS, ScanNumber};
+
+use crate::earlier;
 
 const PREFIX_BITS: u32 = 20;
 /// The number of trailing bits of a key hash that a cursor does not hold.
@@ -35,8 +25,8 @@ const CURSOR_BITS: u32 = 46;
 const MARK: u64 = 0xff0;
 const BITS_BELOW_MARK: u32 = 4;
 const MASK_BELOW_MARK: u64 = (1 << BITS_BELOW_MARK) - 1;
-const OLD_NUMBER_BITS: u32 = 12;
-const OLD_PREFIX_BITS: u32 = 30;
+/// The number of bits below the hash: the mark, and the part of the number below it.
+const BITS_BELOW_HASH: u32 = 12;
 
 /// A position between two keys in the order of listings: a partition and the first bits of a key hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -83,10 +73,10 @@ impl Cursor {
         let bits = std::str::from_utf8(text).ok().and_then(|text| text.parse::<u64>().ok());
         let bits = bits.ok_or(CommandError::text("ERR invalid cursor"))?;
         if bits >> CURSOR_BITS != 0 || bits & MARK != MARK {
-            let place = ScanPoint(bits >> (OLD_NUMBER_BITS + OLD_PREFIX_BITS - PREFIX_BITS));
+            let place = ScanPoint(earlier::scan_position(bits, PREFIX_BITS));
             return Ok(Self { place, number: 0 });
         }
-        let fields = bits >> OLD_NUMBER_BITS << BITS_BELOW_MARK | bits & MASK_BELOW_MARK;
+        let fields = bits >> BITS_BELOW_HASH << BITS_BELOW_MARK | bits & MASK_BELOW_MARK;
         Ok(Self {
             place: ScanPoint(fields >> NUMBER_BITS),
             number: (fields % (1 << NUMBER_BITS)) as ScanNumber,
@@ -98,7 +88,7 @@ impl Cursor {
             return 0;
         }
         let fields = self.place.0 << NUMBER_BITS | u64::from(self.number);
-        fields >> BITS_BELOW_MARK << OLD_NUMBER_BITS | MARK | fields & MASK_BELOW_MARK
+        fields >> BITS_BELOW_MARK << BITS_BELOW_HASH | MARK | fields & MASK_BELOW_MARK
     }
 }
 
@@ -116,6 +106,7 @@ pub fn cursor_at(id: PartitionId) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::earlier::CURSOR_NUMBER_BITS;
 
     fn parse(number: u64) -> Cursor {
         Cursor::parse(number.to_string().as_bytes()).unwrap()
@@ -165,7 +156,9 @@ mod tests {
         // A page that ends at the start of the order is the last one, and has the cursor 0.
         for position in positions().skip(1) {
             let cursor = Cursor { place: ScanPoint::before(position), number: (1 << NUMBER_BITS) - 1 };
-            assert!(cursor.as_number() >> OLD_NUMBER_BITS <= old_cursor(position, 0) >> OLD_NUMBER_BITS);
+            assert!(
+                cursor.as_number() >> CURSOR_NUMBER_BITS <= old_cursor(position, 0) >> CURSOR_NUMBER_BITS
+            );
         }
     }
 }
