@@ -3,10 +3,8 @@
 use tercet_common::pages;
 
 use super::range::{BitRange, Unit};
-use super::{BYTES_PER_WORK, kernels};
-use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View,
-};
+use super::{BYTES_PER_WORK, ROW, kernels};
+use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View};
 
 pub(super) static BITCOUNT: Command = Command {
     name: "bitcount",
@@ -15,15 +13,12 @@ pub(super) static BITCOUNT: Command = Command {
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
-    categories: &[Category::Bitmap],
-    properties: &[],
-    group: "bitmap",
     summary: "Counts the number of set bits (population counting) in a string.",
     since: "2.6.0",
     complexity: "O(N)",
     notes: "A start without an end counts to the last byte, as in Valkey.",
-    subcommands: &[],
     run: Some(parse),
+    ..ROW
 };
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {

@@ -4,11 +4,11 @@ use bytes::Bytes;
 use tercet_common::Key;
 
 use super::field::{FieldType, Overflow};
-use super::{BIT_OFFSET, BITS_PER_BYTE, bit_offset};
+use super::{BIT_OFFSET, BITS_PER_BYTE, ROW, bit_offset};
 use crate::spec::mentions;
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Limits, Reply, Syntax,
-    Tips, View, parse_i64,
+    Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Limits, Reply, Syntax, Tips,
+    View, parse_i64,
 };
 
 pub(super) static BITFIELD: Command = Command {
@@ -23,15 +23,12 @@ pub(super) static BITFIELD: Command = Command {
         .depending_on(key_flags)
         .noting("This command allows both access and modification of the key")]),
     tips: Tips::None,
-    categories: &[Category::Bitmap],
-    properties: &[],
-    group: "bitmap",
     summary: "Performs arbitrary bitfield integer operations on strings.",
     since: "3.2.0",
     complexity: "O(1) for each operation.",
     notes: "One command is one atomic change of the whole value. With GET alone it is a read.",
-    subcommands: &[],
     run: Some(bitfield),
+    ..ROW
 };
 
 pub(super) static BITFIELD_RO: Command = Command {

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use tercet_common::pages;
 
-use super::{BYTES_PER_WORK, READ_BYTES};
+use super::{BYTES_PER_WORK, READ_BYTES, ROW};
 use crate::{
-    Args, Call, Category, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply,
-    Syntax, Tips, View,
+    Args, Call, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax,
+    Tips, View,
 };
 
 pub(super) static BITOP: Command = Command {
@@ -16,15 +16,11 @@ pub(super) static BITOP: Command = Command {
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::at(2, KeyFlags::REPLACE), KeySpec::range(3, -1, KeyFlags::READ)]),
     tips: Tips::None,
-    categories: &[Category::Bitmap],
-    properties: &[],
-    group: "bitmap",
     summary: "Performs bitwise operations on multiple strings, and stores the result.",
     since: "2.6.0",
     complexity: "O(N)",
-    notes: "",
-    subcommands: &[],
     run: Some(parse),
+    ..ROW
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

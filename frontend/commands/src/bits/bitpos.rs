@@ -3,10 +3,9 @@
 use tercet_common::pages;
 
 use super::range::{BitRange, Unit};
-use super::{BITS_PER_BYTE, BYTES_PER_WORK, kernels};
+use super::{BITS_PER_BYTE, BYTES_PER_WORK, ROW, kernels};
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View,
-    parse_i64,
+    Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View, parse_i64,
 };
 
 pub(super) static BITPOS: Command = Command {
@@ -16,15 +15,11 @@ pub(super) static BITPOS: Command = Command {
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
-    categories: &[Category::Bitmap],
-    properties: &[],
-    group: "bitmap",
     summary: "Finds the first set (1) or clear (0) bit in a string.",
     since: "2.8.7",
     complexity: "O(N)",
-    notes: "",
-    subcommands: &[],
     run: Some(parse),
+    ..ROW
 };
 
 /// The part of a string that BITPOS searches.

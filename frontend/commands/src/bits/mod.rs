@@ -11,7 +11,7 @@ mod setbit;
 #[cfg(test)]
 mod tests;
 
-use super::{Args, Command, CommandError, Limits, parse_i64};
+use super::{Args, Category, Command, CommandError, Limits, parse_i64};
 
 /// The command table's rows for the bitmap commands.
 pub static COMMANDS: &[&Command] = &[
@@ -23,6 +23,9 @@ pub static COMMANDS: &[&Command] = &[
     &setbit::GETBIT,
     &setbit::SETBIT,
 ];
+
+/// The fields that the rows of this group share.
+static ROW: Command = Command::template("bitmap", &[Category::Bitmap]);
 
 const BITS_PER_BYTE: usize = 8;
 /// The most bytes of a string that are read at a time. Reading copies a part of a rope, which should stay in the

@@ -1,9 +1,8 @@
 //! The commands SETBIT and GETBIT.
 
-use super::{BITS_PER_BYTE, parse_bit_offset};
+use super::{BITS_PER_BYTE, ROW, parse_bit_offset};
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Part, Reply, Syntax,
-    Tips,
+    Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Part, Reply, Syntax, Tips,
 };
 
 pub(super) static SETBIT: Command = Command {
@@ -13,15 +12,12 @@ pub(super) static SETBIT: Command = Command {
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
     tips: Tips::None,
-    categories: &[Category::Bitmap],
-    properties: &[],
-    group: "bitmap",
     summary: "Sets or clears the bit at offset of the string value. Creates the key if it doesn't exist.",
     since: "2.2.0",
     complexity: "O(1)",
     notes: "The offset must lie inside the largest allowed value.",
-    subcommands: &[],
     run: Some(setbit),
+    ..ROW
 };
 
 pub(super) static GETBIT: Command = Command {
@@ -31,15 +27,11 @@ pub(super) static GETBIT: Command = Command {
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
-    categories: &[Category::Bitmap],
-    properties: &[],
-    group: "bitmap",
     summary: "Returns a bit value by offset.",
     since: "2.2.0",
     complexity: "O(1)",
-    notes: "",
-    subcommands: &[],
     run: Some(getbit),
+    ..ROW
 };
 
 fn setbit(mut args: Args) -> Result<Call, CommandError> {

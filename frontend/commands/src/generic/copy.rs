@@ -1,8 +1,9 @@
 //! The command COPY.
 
+use super::ROW;
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Part, Reply,
-    Syntax, Tips,
+    Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Part, Reply, Syntax,
+    Tips,
 };
 
 pub(super) static COPY: Command = Command {
@@ -12,15 +13,11 @@ pub(super) static COPY: Command = Command {
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ), KeySpec::at(2, KeyFlags::REPLACE)]),
     tips: Tips::None,
-    categories: &[Category::Keyspace],
-    properties: &[],
-    group: "generic",
     summary: "Copies the value of a key to a new key.",
     since: "6.2.0",
     complexity: "O(N) where N is the length of the value.",
-    notes: "",
-    subcommands: &[],
     run: Some(parse),
+    ..ROW
 };
 
 pub(super) const SAME_KEY: CommandError =

@@ -2,8 +2,9 @@
 
 use hashbrown::HashSet;
 
+use super::ROW;
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Part, Reply,
+    Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Part, Reply,
     ResponsePolicy, Syntax, Tips,
 };
 
@@ -14,15 +15,11 @@ pub(super) static DEL: Command = Command {
     flags: &[Flag::Write],
     keys: Keys(&[KeySpec::range(1, -1, KeyFlags::REMOVE)]),
     tips: Tips::MultiShard(ResponsePolicy::Sum),
-    categories: &[Category::Keyspace],
-    properties: &[],
-    group: "generic",
     summary: "Deletes one or more keys.",
     since: "1.0.0",
     complexity: "O(N) where N is the number of keys that will be removed.",
-    notes: "",
-    subcommands: &[],
     run: Some(parse),
+    ..ROW
 };
 
 pub(super) static UNLINK: Command = Command {

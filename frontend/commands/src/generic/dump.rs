@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use tercet_common::Value;
 
+use super::ROW;
 use crate::ttl::{Base, Deadline, Unit};
 use crate::{
     Args, Call, Category, Clock, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, Keys, Limits,
@@ -16,15 +17,12 @@ pub(super) static DUMP: Command = Command {
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
-    categories: &[Category::Keyspace],
-    properties: &[],
-    group: "generic",
     summary: "Returns a serialized representation of the value stored at a key.",
     since: "2.6.0",
     complexity: "O(N) where N is the length of the value.",
     notes: "Redis's RDB format, never compressed; Redis 5 restores the basic types.",
-    subcommands: &[],
     run: Some(dump),
+    ..ROW
 };
 
 pub(super) static RESTORE: Command = Command {
@@ -35,14 +33,11 @@ pub(super) static RESTORE: Command = Command {
     keys: Keys(&[KeySpec::at(1, KeyFlags::REPLACE)]),
     tips: Tips::None,
     categories: &[Category::Keyspace, Category::Dangerous],
-    properties: &[],
-    group: "generic",
     summary: "Creates a key from the serialized representation of a value.",
     since: "2.6.0",
     complexity: "O(N) where N is the length of the value.",
-    notes: "",
-    subcommands: &[],
     run: Some(restore),
+    ..ROW
 };
 
 pub(super) static RESTORE_ASKING: Command = Command {

@@ -1,8 +1,9 @@
 //! The commands EXISTS and TOUCH.
 
+use super::ROW;
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Lookup, Part,
-    Property, Reply, ResponsePolicy, Syntax, Tips,
+    Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Lookup, Part, Property, Reply,
+    ResponsePolicy, Syntax, Tips,
 };
 
 pub(super) static EXISTS: Command = Command {
@@ -12,15 +13,12 @@ pub(super) static EXISTS: Command = Command {
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::range(1, -1, KeyFlags::INSPECT)]),
     tips: Tips::MultiShard(ResponsePolicy::Sum),
-    categories: &[Category::Keyspace],
     properties: &[Property::CountsExistingKeys],
-    group: "generic",
     summary: "Determines whether one or more keys exist.",
     since: "1.0.0",
     complexity: "O(N) where N is the number of keys to check.",
-    notes: "",
-    subcommands: &[],
     run: Some(|args| parse(args, Lookup::Peek)),
+    ..ROW
 };
 
 pub(super) static TOUCH: Command = Command {

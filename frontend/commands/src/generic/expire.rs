@@ -2,10 +2,11 @@
 
 use tercet_common::UnixMillis;
 
+use super::ROW;
 use crate::ttl::{Base, Deadline, Unit};
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-    parse_i64, quoted,
+    Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, parse_i64,
+    quoted,
 };
 
 pub(super) static EXPIRE: Command = Command {
@@ -15,15 +16,11 @@ pub(super) static EXPIRE: Command = Command {
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
-    categories: &[Category::Keyspace],
-    properties: &[],
-    group: "generic",
     summary: "Sets the expiration time of a key in seconds.",
     since: "1.0.0",
     complexity: "O(1)",
-    notes: "",
-    subcommands: &[],
     run: Some(|args| parse(args, Unit::Seconds, Base::Now, EXPIRE.name)),
+    ..ROW
 };
 
 pub(super) static PEXPIRE: Command = Command {

@@ -11,7 +11,7 @@ mod rename;
 mod ttl;
 mod type_of;
 
-use super::Command;
+use super::{Category, Command};
 
 /// The command table's rows for the commands that work on keys of any type.
 pub static COMMANDS: &[&Command] = &[
@@ -38,3 +38,6 @@ pub static COMMANDS: &[&Command] = &[
     &type_of::TYPE,
     &del::UNLINK,
 ];
+
+/// The fields that the rows of this group share.
+static ROW: Command = Command::template("generic", &[Category::Keyspace]);

@@ -2,10 +2,11 @@
 
 use tercet_common::Value;
 
+use super::ROW;
 use crate::help::help;
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Lookup, Reply, Syntax, Tips,
-    Usage, View,
+    Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Lookup, Reply, Syntax, Tips, Usage,
+    View,
 };
 
 pub(super) static OBJECT: Command = Command {
@@ -16,14 +17,12 @@ pub(super) static OBJECT: Command = Command {
     keys: Keys::NONE,
     tips: Tips::None,
     categories: &[],
-    properties: &[],
-    group: "generic",
     summary: "A container for object introspection commands.",
     since: "2.2.3",
     complexity: "Depends on subcommand.",
-    notes: "",
     subcommands: &[&ENCODING, &REFCOUNT, &IDLETIME, &FREQ, &HELP],
     run: None,
+    ..ROW
 };
 
 static ENCODING: Command = Command {
@@ -33,20 +32,17 @@ static ENCODING: Command = Command {
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(2, KeyFlags::INSPECT)]),
     tips: Tips::None,
-    categories: &[Category::Keyspace],
-    properties: &[],
-    group: "generic",
     summary: "Returns the internal encoding of an object.",
     since: "2.2.3",
     complexity: "O(1)",
     notes: "What Redis would use for a value of this content, by the limits of CONFIG SET. Tercet stores them all the same way.",
-    subcommands: &[],
     run: Some(|args| {
         inspect(args, |view, value| match value {
             Value::String(_) if view.server.is_raw(view.key(0)) => Ok(Reply::bulk("raw")),
             _ => Ok(Reply::bulk(view.server.encoding_limits().encoding_of(value))),
         })
     }),
+    ..ROW
 };
 
 static REFCOUNT: Command = Command {
@@ -84,17 +80,11 @@ static FREQ: Command = Command {
 };
 
 static HELP: Command = Command {
-    name: "help",
-    arity: 2,
-    syntax: Syntax::NONE,
-    flags: &[Flag::Loading, Flag::Stale],
-    keys: Keys::NONE,
-    tips: Tips::None,
-    summary: "Returns helpful text about the different subcommands.",
+    categories: ENCODING.categories,
+    group: ENCODING.group,
     since: "6.2.0",
-    notes: "",
     run: Some(|args| help(args, &OBJECT)),
-    ..ENCODING
+    ..Command::HELP
 };
 
 const NO_LFU: CommandError = CommandError::Text(std::borrow::Cow::Borrowed(

@@ -1,9 +1,10 @@
 //! The commands RENAME, RENAMENX and MOVE.
 
+use super::ROW;
 use super::copy::SAME_KEY;
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Lookup, Part,
-    Reply, Syntax, Tips,
+    Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Lookup, Part, Reply,
+    Syntax, Tips,
 };
 
 pub(super) static RENAME: Command = Command {
@@ -13,15 +14,11 @@ pub(super) static RENAME: Command = Command {
     flags: &[Flag::Write],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE), KeySpec::at(2, KeyFlags::REPLACE)]),
     tips: Tips::None,
-    categories: &[Category::Keyspace],
-    properties: &[],
-    group: "generic",
     summary: "Renames a key and overwrites the destination.",
     since: "1.0.0",
     complexity: "O(N) where N is the length of the value, which moves to other workers.",
-    notes: "",
-    subcommands: &[],
     run: Some(|args| parse(args, true)),
+    ..ROW
 };
 
 pub(super) static RENAMENX: Command = Command {

@@ -2,10 +2,11 @@
 
 use tercet_common::UnixMillis;
 
+use super::ROW;
 use crate::ttl::{Base, Unit};
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Lookup, Outline, Part, Reply,
-    Syntax, Tips,
+    Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Lookup, Outline, Part, Reply, Syntax,
+    Tips,
 };
 
 pub(super) static TTL: Command = Command {
@@ -15,15 +16,11 @@ pub(super) static TTL: Command = Command {
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
-    categories: &[Category::Keyspace],
-    properties: &[],
-    group: "generic",
     summary: "Returns the expiration time in seconds of a key.",
     since: "1.0.0",
     complexity: "O(1)",
-    notes: "",
-    subcommands: &[],
     run: Some(|args| parse(args, Unit::Seconds, Base::Now)),
+    ..ROW
 };
 
 pub(super) static PTTL: Command = Command {

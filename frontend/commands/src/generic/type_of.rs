@@ -1,8 +1,8 @@
 //! The command TYPE.
 
+use super::ROW;
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Lookup, Part, Reply, Syntax,
-    Tips,
+    Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Lookup, Part, Reply, Syntax, Tips,
 };
 
 pub(super) static TYPE: Command = Command {
@@ -12,15 +12,11 @@ pub(super) static TYPE: Command = Command {
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::INSPECT)]),
     tips: Tips::None,
-    categories: &[Category::Keyspace],
-    properties: &[],
-    group: "generic",
     summary: "Determines the type of value stored at a key.",
     since: "1.0.0",
     complexity: "O(1)",
-    notes: "",
-    subcommands: &[],
     run: Some(parse),
+    ..ROW
 };
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {

@@ -2,12 +2,10 @@
 
 use tercet_common::value::Score;
 
-use super::cell;
 use super::globe::Point;
+use super::{ROW, cell};
 use crate::sorted_set::{AddResult, Rules, take_flags};
-use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-};
+use crate::{Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static GEOADD: Command = Command {
     name: "geoadd",
@@ -16,15 +14,11 @@ pub(super) static GEOADD: Command = Command {
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
-    categories: &[Category::Geo],
-    properties: &[],
-    group: "geo",
     summary: "Adds one or more members to a geospatial index. The key is created if it doesn't exist.",
     since: "3.2.0",
     complexity: "O(log(N)) for each item added, where N is the number of elements in the sorted set.",
-    notes: "",
-    subcommands: &[],
     run: Some(geoadd),
+    ..ROW
 };
 
 fn geoadd(mut args: Args) -> Result<Call, CommandError> {

@@ -13,7 +13,7 @@ mod search;
 use tercet_common::value::Score;
 
 pub use self::globe::{LATITUDE_MAX, Point, Unit, degrees_east, degrees_north};
-use super::{Args, Command, CommandError, double};
+use super::{Args, Category, Command, CommandError, double};
 
 /// The command table's rows for the geospatial commands.
 pub static COMMANDS: &[&Command] = &[
@@ -28,6 +28,9 @@ pub static COMMANDS: &[&Command] = &[
     &search::GEORADIUSBYMEMBER,
     &search::GEORADIUSBYMEMBER_RO,
 ];
+
+/// The fields that the rows of this group share.
+static ROW: Command = Command::template("geo", &[Category::Geo]);
 
 impl Point {
     /// Returns the point at the center of the cell that a sorted set's score stands for.

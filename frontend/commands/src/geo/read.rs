@@ -1,10 +1,8 @@
 //! The commands GEOPOS, GEODIST and GEOHASH.
 
-use super::cell;
 use super::globe::{Point, Unit};
-use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-};
+use super::{ROW, cell};
+use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static GEOPOS: Command = Command {
     name: "geopos",
@@ -13,15 +11,11 @@ pub(super) static GEOPOS: Command = Command {
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
-    categories: &[Category::Geo],
-    properties: &[],
-    group: "geo",
     summary: "Returns the longitude and latitude of members from a geospatial index.",
     since: "3.2.0",
     complexity: "O(1) for each member requested.",
-    notes: "",
-    subcommands: &[],
     run: Some(|args| of_each(args, |point| point.map_or(Reply::NullArray, coordinates))),
+    ..ROW
 };
 
 pub(super) static GEOHASH: Command = Command {

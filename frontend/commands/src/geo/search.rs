@@ -8,11 +8,10 @@ use tercet_common::value::{Score, SortedSet};
 use super::area::Area;
 use super::globe::Point;
 use super::query::{Form, Order, Query, parse};
-use super::read;
+use super::{ROW, read};
 use crate::sorted_set::store;
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeyPlace, KeySpec, KeyUse, Keys, Reply,
-    Syntax, Tips,
+    Args, Call, Command, CommandError, Flag, KeyFlags, KeyPlace, KeySpec, KeyUse, Keys, Reply, Syntax, Tips,
 };
 
 pub(super) static GEOSEARCH: Command = Command {
@@ -26,16 +25,12 @@ pub(super) static GEOSEARCH: Command = Command {
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
-    categories: &[Category::Geo],
-    properties: &[],
-    group: "geo",
     summary: "Queries a geospatial index for members inside a box, a circle or a polygon.",
     since: "6.2.0",
     complexity: "O(N+log(M)) where N is the number of elements in the grid-aligned bounding box area around \
                  the shape provided as the filter and M is the number of items inside the shape",
-    notes: "",
-    subcommands: &[],
     run: Some(|args| search(args, GEOSEARCH.name, Form::Search)),
+    ..ROW
 };
 
 pub(super) static GEOSEARCHSTORE: Command = Command {

@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use tercet_common::value::Field;
 
+use super::ROW;
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-    View, wrong_arity,
+    Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View,
+    wrong_arity,
 };
 
 pub(super) static HSET: Command = Command {
@@ -15,16 +16,12 @@ pub(super) static HSET: Command = Command {
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
-    categories: &[Category::Hash],
-    properties: &[],
-    group: "hash",
     summary: "Creates or modifies the value of a field in a hash.",
     since: "2.0.0",
     complexity: "O(1) for each field/value pair added, so O(N) to add N field/value pairs when the command \
                  is called with multiple field/value pairs.",
-    notes: "",
-    subcommands: &[],
     run: Some(|args| hset(args, HSET.name, Reply::length)),
+    ..ROW
 };
 
 pub(super) static HMSET: Command = Command {

@@ -4,11 +4,10 @@ use bytes::Bytes;
 use tercet_common::UnixMillis;
 use tercet_common::value::{Field, Hash};
 
+use super::ROW;
 use super::fields::{BAD_COUNT, Expiry, next_fields, options_first};
 use crate::ttl::{Base, Unit};
-use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-};
+use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static HEXPIRE: Command = Command {
     name: "hexpire",
@@ -17,15 +16,11 @@ pub(super) static HEXPIRE: Command = Command {
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
-    categories: &[Category::Hash],
-    properties: &[],
-    group: "hash",
     summary: "Set expiry for hash field using relative time to expire (seconds)",
     since: "7.4.0",
     complexity: "O(N) where N is the number of specified fields",
-    notes: "",
-    subcommands: &[],
     run: Some(|args| expire(args, Unit::Seconds, Base::Now, HEXPIRE.name)),
+    ..ROW
 };
 
 pub(super) static HPEXPIRE: Command = Command {

@@ -3,10 +3,9 @@
 use bytes::Bytes;
 use tercet_common::value::Field;
 
+use super::ROW;
 use super::fields::{BAD_COUNT, Expiry, next_fields, options_first};
-use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-};
+use crate::{Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static HGETEX: Command = Command {
     name: "hgetex",
@@ -18,15 +17,11 @@ pub(super) static HGETEX: Command = Command {
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
     tips: Tips::None,
-    categories: &[Category::Hash],
-    properties: &[],
-    group: "hash",
     summary: "Get the value of one or more fields of a given hash key, and optionally set their expiration.",
     since: "8.0.0",
     complexity: "O(N) where N is the number of specified fields",
-    notes: "",
-    subcommands: &[],
     run: Some(hgetex),
+    ..ROW
 };
 
 pub(super) static HGETDEL: Command = Command {

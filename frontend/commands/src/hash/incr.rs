@@ -3,11 +3,12 @@
 use bytes::Bytes;
 use tercet_common::value::Field;
 
+use super::ROW;
 use super::read::field;
 use crate::decimal::{Decimal, Parsed};
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-    View, parse_i64,
+    Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View,
+    parse_i64,
 };
 
 pub(super) static HINCRBY: Command = Command {
@@ -17,16 +18,12 @@ pub(super) static HINCRBY: Command = Command {
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
     tips: Tips::None,
-    categories: &[Category::Hash],
-    properties: &[],
-    group: "hash",
     summary: "Increments the integer value of a field in a hash by a number. Uses 0 as initial value if the \
               field doesn't exist.",
     since: "2.0.0",
     complexity: "O(1)",
-    notes: "",
-    subcommands: &[],
     run: Some(hincrby),
+    ..ROW
 };
 
 pub(super) static HINCRBYFLOAT: Command = Command {

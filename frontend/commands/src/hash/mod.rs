@@ -13,7 +13,7 @@ mod ttl;
 
 use tercet_common::{Key, UnixMillis};
 
-use super::{Call, Command, Event, Lookup, Reply};
+use super::{Call, Category, Command, Event, Lookup, Reply};
 
 /// The command table's rows for the hash commands.
 pub static COMMANDS: &[&Command] = &[
@@ -46,6 +46,9 @@ pub static COMMANDS: &[&Command] = &[
     &ttl::HTTL,
     &read::HVALS,
 ];
+
+/// The fields that the rows of this group share.
+static ROW: Command = Command::template("hash", &[Category::Hash]);
 
 /// A call that removes the expired fields of a hash, and leaves any other key alone.
 pub fn remove_expired_fields(key: Key) -> Call {

@@ -1,10 +1,9 @@
 //! The command HRANDFIELD.
 
+use super::ROW;
 use super::read::pair;
 use crate::draw::{OUT_OF_RANGE, draw, next_count};
-use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-};
+use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static HRANDFIELD: Command = Command {
     name: "hrandfield",
@@ -13,15 +12,12 @@ pub(super) static HRANDFIELD: Command = Command {
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
-    categories: &[Category::Hash],
-    properties: &[],
-    group: "hash",
     summary: "Returns one or more random fields from a hash.",
     since: "6.2.0",
     complexity: "O(N) where N is the number of fields returned",
     notes: "A negative count whose reply would take more memory than the largest value is refused.",
-    subcommands: &[],
     run: Some(hrandfield),
+    ..ROW
 };
 
 fn hrandfield(mut args: Args) -> Result<Call, CommandError> {

@@ -3,9 +3,8 @@
 use bytes::Bytes;
 use tercet_common::value::Field;
 
-use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View,
-};
+use super::ROW;
+use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View};
 
 pub(super) static HGET: Command = Command {
     name: "hget",
@@ -14,15 +13,11 @@ pub(super) static HGET: Command = Command {
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
-    categories: &[Category::Hash],
-    properties: &[],
-    group: "hash",
     summary: "Returns the value of a field in a hash.",
     since: "2.0.0",
     complexity: "O(1)",
-    notes: "",
-    subcommands: &[],
     run: Some(|args| one(args, |field| Reply::bulk_or_null(field.map(|field| field.value)))),
+    ..ROW
 };
 
 pub(super) static HSTRLEN: Command = Command {

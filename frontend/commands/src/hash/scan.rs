@@ -2,9 +2,10 @@
 
 use tercet_common::value::Scan;
 
+use super::ROW;
 use super::read::pair;
 use crate::scan::{Options, next_cursor, page};
-use crate::{Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Syntax, Tips};
+use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Syntax, Tips};
 
 pub(super) static HSCAN: Command = Command {
     name: "hscan",
@@ -13,16 +14,12 @@ pub(super) static HSCAN: Command = Command {
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
-    categories: &[Category::Hash],
-    properties: &[],
-    group: "hash",
     summary: "Iterates over fields and values of a hash.",
     since: "2.8.0",
     complexity: "O(1) for every call. O(N) for a complete iteration, including enough command calls for the \
                  cursor to return back to 0. N is the number of elements inside the collection.",
-    notes: "",
-    subcommands: &[],
     run: Some(hscan),
+    ..ROW
 };
 
 fn hscan(mut args: Args) -> Result<Call, CommandError> {

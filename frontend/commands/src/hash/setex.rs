@@ -3,12 +3,13 @@
 use bytes::Bytes;
 use tercet_common::value::Field;
 
+use super::ROW;
 use super::fields::{Expiry, options_first};
 use super::read::field;
 use crate::string::take_presence;
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-    parse_i64, quoted, wrong_arity,
+    Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, parse_i64,
+    quoted, wrong_arity,
 };
 
 pub(super) static HSETEX: Command = Command {
@@ -21,15 +22,12 @@ pub(super) static HSETEX: Command = Command {
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
-    categories: &[Category::Hash],
-    properties: &[],
-    group: "hash",
     summary: "Set the value of one or more fields of a given hash key, and optionally set their expiration.",
     since: "8.0.0",
     complexity: "O(N) where N is the number of fields being set.",
     notes: "NX and XX ask whether the key exists, as in Valkey.",
-    subcommands: &[],
     run: Some(hsetex),
+    ..ROW
 };
 
 const ONLY_ONE_TIME: CommandError = CommandError::Text(std::borrow::Cow::Borrowed(

@@ -2,12 +2,11 @@
 
 use bytes::Bytes;
 
+use super::ROW;
 use super::fields::{BAD_COUNT, next_fields};
 use super::read::field;
 use crate::ttl::{Base, Unit};
-use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-};
+use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static HTTL: Command = Command {
     name: "httl",
@@ -16,15 +15,11 @@ pub(super) static HTTL: Command = Command {
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
-    categories: &[Category::Hash],
-    properties: &[],
-    group: "hash",
     summary: "Returns the TTL in seconds of a hash field.",
     since: "7.4.0",
     complexity: "O(N) where N is the number of specified fields",
-    notes: "",
-    subcommands: &[],
     run: Some(|args| ttl(args, Unit::Seconds, Base::Now)),
+    ..ROW
 };
 
 pub(super) static HPTTL: Command = Command {

@@ -2,11 +2,10 @@
 
 use tercet_common::Value;
 
+use super::ROW;
 use super::estimate::place;
 use super::sketch::{Sketch, raise_in_place};
-use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-};
+use crate::{Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static PFADD: Command = Command {
     name: "pfadd",
@@ -15,15 +14,11 @@ pub(super) static PFADD: Command = Command {
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::GROW)]),
     tips: Tips::None,
-    categories: &[Category::HyperLogLog],
-    properties: &[],
-    group: "hyperloglog",
     summary: "Adds elements to a HyperLogLog key. Creates the key if it doesn't exist.",
     since: "2.8.9",
     complexity: "O(1) to add every element.",
-    notes: "",
-    subcommands: &[],
     run: Some(pfadd),
+    ..ROW
 };
 
 fn pfadd(mut args: Args) -> Result<Call, CommandError> {

@@ -1,10 +1,11 @@
 //! The command PFCOUNT.
 
+use super::ROW;
 use super::estimate::{REGISTERS, estimate};
 use super::sketch::Sketch;
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Property, Reply,
-    Syntax, Tips, View,
+    Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Property, Reply, Syntax, Tips,
+    View,
 };
 
 pub(super) static PFCOUNT: Command = Command {
@@ -16,16 +17,14 @@ pub(super) static PFCOUNT: Command = Command {
         "RW because it may change the internal representation of the key, and propagate to replicas",
     )]),
     tips: Tips::None,
-    categories: &[Category::HyperLogLog],
     properties: &[Property::PausedWithWrites],
-    group: "hyperloglog",
     summary: "Returns the approximated cardinality of the set(s) observed by the HyperLogLog key(s).",
     since: "2.8.9",
     complexity: "O(1) with a very small average constant time when called with a single key. O(N) with N being the number \
                  of keys, and much bigger constant times, when called with multiple keys.",
     notes: "Writes nothing: Redis keeps the count in the value.",
-    subcommands: &[],
     run: Some(pfcount),
+    ..ROW
 };
 
 fn pfcount(args: Args) -> Result<Call, CommandError> {

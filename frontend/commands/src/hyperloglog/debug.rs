@@ -2,12 +2,12 @@
 
 use tercet_common::Value;
 
+use super::ROW;
 use super::estimate::REGISTERS;
 use super::sketch::{Encoding, Sketch};
 use super::sparse::Run;
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View,
-    quoted,
+    Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View, quoted,
 };
 
 pub(super) static PFDEBUG: Command = Command {
@@ -17,15 +17,11 @@ pub(super) static PFDEBUG: Command = Command {
     flags: &[Flag::Write, Flag::DenyOom, Flag::Admin],
     keys: Keys(&[KeySpec::at(2, KeyFlags::READ_REWRITE)]),
     tips: Tips::None,
-    categories: &[Category::HyperLogLog],
-    properties: &[],
-    group: "hyperloglog",
     summary: "Internal commands for debugging HyperLogLog values.",
     since: "2.8.9",
     complexity: "N/A",
-    notes: "",
-    subcommands: &[],
     run: Some(pfdebug),
+    ..ROW
 };
 
 fn pfdebug(mut args: Args) -> Result<Call, CommandError> {

@@ -2,11 +2,12 @@
 
 use tercet_common::Value;
 
+use super::ROW;
 use super::estimate::REGISTERS;
 use super::sketch::{Encoding, Sketch};
 use crate::{
-    Access, Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply,
-    Syntax, Tips, View,
+    Access, Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax,
+    Tips, View,
 };
 
 pub(super) static PFMERGE: Command = Command {
@@ -16,15 +17,11 @@ pub(super) static PFMERGE: Command = Command {
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_GROW), KeySpec::range(2, -1, KeyFlags::READ)]),
     tips: Tips::None,
-    categories: &[Category::HyperLogLog],
-    properties: &[],
-    group: "hyperloglog",
     summary: "Merges one or more HyperLogLog values into a single key.",
     since: "2.8.9",
     complexity: "O(N) to merge N HyperLogLogs, but with high constant times.",
-    notes: "",
-    subcommands: &[],
     run: Some(pfmerge),
+    ..ROW
 };
 
 /// The length of the pieces in which a dense result is compared with the destination.

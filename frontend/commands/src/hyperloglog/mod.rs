@@ -18,11 +18,14 @@ mod sparse;
 use tercet_common::Key;
 
 use self::sketch::Sketch;
-use super::{Args, Command, CommandError, View};
+use super::{Args, Category, Command, CommandError, View};
 
 /// The command table's rows for the HyperLogLog commands.
 pub static COMMANDS: &[&Command] =
     &[&add::PFADD, &count::PFCOUNT, &merge::PFMERGE, &debug::PFDEBUG, &selftest::PFSELFTEST];
+
+/// The fields that the rows of this group share.
+static ROW: Command = Command::template("hyperloglog", &[Category::HyperLogLog]);
 
 /// Parses the sketch stored in key number `at`, or returns `None` if the key does not exist.
 fn sketch(view: &View<'_>, at: usize) -> Result<Option<Sketch>, CommandError> {

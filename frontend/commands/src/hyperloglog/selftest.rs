@@ -1,8 +1,9 @@
 //! `PFSELFTEST`
 
+use super::ROW;
 use super::estimate::{REGISTERS, estimate, place};
 use super::sketch::{Encoding, Sketch};
-use crate::{Args, Call, Category, Command, CommandError, Flag, Keys, Reply, Syntax, Tips};
+use crate::{Args, Call, Command, CommandError, Flag, Keys, Reply, Syntax, Tips};
 
 pub(super) static PFSELFTEST: Command = Command {
     name: "pfselftest",
@@ -11,15 +12,12 @@ pub(super) static PFSELFTEST: Command = Command {
     flags: &[Flag::Admin],
     keys: Keys::NONE,
     tips: Tips::None,
-    categories: &[Category::HyperLogLog],
-    properties: &[],
-    group: "hyperloglog",
     summary: "An internal command for testing HyperLogLog values.",
     since: "2.8.9",
     complexity: "N/A",
     notes: "Counts up to 100,000 elements, which takes some milliseconds.",
-    subcommands: &[],
     run: Some(pfselftest),
+    ..ROW
 };
 
 fn pfselftest(args: Args) -> Result<Call, CommandError> {

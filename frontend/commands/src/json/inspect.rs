@@ -7,7 +7,7 @@ use super::budget::Budget;
 use super::path::Path;
 use super::render::scalar;
 use super::{NO_ARRAY, NO_KEY, NO_OBJECT, NO_PATH, READ, wrong_kind};
-use crate::help::{HELP, help};
+use crate::help::help;
 use crate::{
     Args, Call, Command, CommandError, KeyFlags, KeySpec, Keys, Property, Reply, Syntax, Tips, View,
 };
@@ -115,7 +115,7 @@ pub(super) static DEBUG: Command = Command {
             group: READ.group,
             since: READ.since,
             run: Some(|args| help(args, &DEBUG)),
-            ..HELP
+            ..Command::HELP
         },
     ],
     ..READ

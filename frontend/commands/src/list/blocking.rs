@@ -1,11 +1,11 @@
 //! The commands BLPOP, BRPOP, BLMPOP, BLMOVE and BRPOPLPUSH.
 
 use super::pop::{lmpop, pop_first};
-use super::{End, lmove};
+use super::{End, ROW, lmove};
 use crate::wait::next_seconds;
 use crate::{
-    Args, Awaited, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply,
-    Syntax, Tips, Wait,
+    Args, Awaited, Call, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax, Tips,
+    Wait,
 };
 
 pub(super) static BLPOP: Command = Command {
@@ -15,16 +15,12 @@ pub(super) static BLPOP: Command = Command {
     flags: &[Flag::Write, Flag::NoScript, Flag::Blocking],
     keys: Keys(&[KeySpec::range(1, -2, KeyFlags::READ_REMOVE)]),
     tips: Tips::None,
-    categories: &[Category::List],
-    properties: &[],
-    group: "list",
     summary: "Removes and returns the first element in a list. Blocks until an element is available \
               otherwise. Deletes the list if the last element was popped.",
     since: "2.0.0",
     complexity: "O(N) where N is the number of provided keys.",
-    notes: "",
-    subcommands: &[],
     run: Some(|args| pop(args, End::Left)),
+    ..ROW
 };
 
 pub(super) static BRPOP: Command = Command {

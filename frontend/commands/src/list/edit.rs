@@ -1,8 +1,9 @@
 //! The commands LSET, LINSERT and LREM.
 
+use super::ROW;
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-    index, parse_i64,
+    Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, index,
+    parse_i64,
 };
 
 pub(super) static LSET: Command = Command {
@@ -12,16 +13,12 @@ pub(super) static LSET: Command = Command {
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
-    categories: &[Category::List],
-    properties: &[],
-    group: "list",
     summary: "Sets the value of an element in a list by its index.",
     since: "1.0.0",
     complexity: "O(N) where N is the length of the list. Setting either the first or the last element of \
                  the list is O(1).",
-    notes: "",
-    subcommands: &[],
     run: Some(lset),
+    ..ROW
 };
 
 pub(super) static LINSERT: Command = Command {

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
-use super::End;
+use super::{End, ROW};
 use crate::wait::next_seconds;
 use crate::{
-    Args, Awaited, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply,
-    Syntax, Tips, View, Wait,
+    Args, Awaited, Call, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax, Tips,
+    View, Wait,
 };
 
 pub(super) static LMOVE: Command = Command {
@@ -16,16 +16,12 @@ pub(super) static LMOVE: Command = Command {
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE), KeySpec::at(2, KeyFlags::GROW)]),
     tips: Tips::None,
-    categories: &[Category::List],
-    properties: &[],
-    group: "list",
     summary: "Returns an element after popping it from one list and pushing it to another. Deletes the list \
               if the last element was moved.",
     since: "6.2.0",
     complexity: "O(1)",
-    notes: "",
-    subcommands: &[],
     run: Some(|args| call(args, None, false)),
+    ..ROW
 };
 
 pub(super) static RPOPLPUSH: Command = Command {

@@ -3,9 +3,8 @@
 use bytes::Bytes;
 use tercet_common::value::List;
 
-use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-};
+use super::ROW;
+use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static LPOS: Command = Command {
     name: "lpos",
@@ -14,17 +13,13 @@ pub(super) static LPOS: Command = Command {
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
-    categories: &[Category::List],
-    properties: &[],
-    group: "list",
     summary: "Returns the index of matching elements in a list.",
     since: "6.0.6",
     complexity: "O(N) where N is the number of elements in the list, for the average case. When searching \
                  for elements near the head or the tail of the list, or when the MAXLEN option is provided, \
                  the command may run in constant time.",
-    notes: "",
-    subcommands: &[],
     run: Some(run),
+    ..ROW
 };
 
 struct Options {

@@ -11,7 +11,7 @@ mod range;
 use bytes::Bytes;
 use tercet_common::value::List;
 
-use super::{Args, Command, CommandError, Event};
+use super::{Args, Category, Command, CommandError, Event};
 
 /// The command table's rows for the list commands.
 pub static COMMANDS: &[&Command] = &[
@@ -38,6 +38,9 @@ pub static COMMANDS: &[&Command] = &[
     &edit::LREM,
     &lpos::LPOS,
 ];
+
+/// The fields that the rows of this group share.
+static ROW: Command = Command::template("list", &[Category::List]);
 
 /// An end of a list.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

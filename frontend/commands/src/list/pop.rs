@@ -2,10 +2,9 @@
 
 use bytes::Bytes;
 
-use super::End;
+use super::{End, ROW};
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax, Tips,
-    View,
+    Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax, Tips, View,
 };
 
 pub(super) static LPOP: Command = Command {
@@ -15,16 +14,12 @@ pub(super) static LPOP: Command = Command {
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE)]),
     tips: Tips::None,
-    categories: &[Category::List],
-    properties: &[],
-    group: "list",
     summary: "Returns the first elements in a list after removing it. Deletes the list if the last element \
               was popped.",
     since: "1.0.0",
     complexity: "O(N) where N is the number of elements returned",
-    notes: "",
-    subcommands: &[],
     run: Some(|args| pop(args, End::Left)),
+    ..ROW
 };
 
 pub(super) static RPOP: Command = Command {

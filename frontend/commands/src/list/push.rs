@@ -1,9 +1,7 @@
 //! LPUSH, RPUSH, and LPUSHX, RPUSHX for lists that exist.
 
-use super::End;
-use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-};
+use super::{End, ROW};
+use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 const COMPLEXITY: &str = "O(1) for each element added, so O(N) to add N elements when the command is \
                           called with multiple arguments.";
@@ -15,15 +13,11 @@ pub(super) static LPUSH: Command = Command {
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::GROW)]),
     tips: Tips::None,
-    categories: &[Category::List],
-    properties: &[],
-    group: "list",
     summary: "Prepends one or more elements to a list. Creates the key if it doesn't exist.",
     since: "1.0.0",
     complexity: COMPLEXITY,
-    notes: "",
-    subcommands: &[],
     run: Some(|args| push(args, End::Left, false)),
+    ..ROW
 };
 
 pub(super) static RPUSH: Command = Command {

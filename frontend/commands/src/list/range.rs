@@ -2,9 +2,10 @@
 
 use tercet_common::value::List;
 
+use super::ROW;
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-    index, parse_i64,
+    Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, index,
+    parse_i64,
 };
 
 pub(super) static LLEN: Command = Command {
@@ -14,15 +15,11 @@ pub(super) static LLEN: Command = Command {
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::INSPECT)]),
     tips: Tips::None,
-    categories: &[Category::List],
-    properties: &[],
-    group: "list",
     summary: "Returns the length of a list.",
     since: "1.0.0",
     complexity: "O(1)",
-    notes: "",
-    subcommands: &[],
     run: Some(llen),
+    ..ROW
 };
 
 pub(super) static LINDEX: Command = Command {

@@ -7,10 +7,11 @@ use hashbrown::HashSet;
 use tercet_common::Value;
 use tercet_common::value::Set;
 
+use super::ROW;
 use crate::sieve::{self, Source};
 use crate::{
-    Args, Call, Category, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply,
-    Syntax, Tips, View,
+    Args, Call, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax,
+    Tips, View,
 };
 
 pub(super) static SINTER: Command = Command {
@@ -20,16 +21,12 @@ pub(super) static SINTER: Command = Command {
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::range(1, -1, KeyFlags::READ)]),
     tips: Tips::None,
-    categories: &[Category::Set],
-    properties: &[],
-    group: "set",
     summary: "Returns the intersect of multiple sets.",
     since: "1.0.0",
     complexity: "O(N*M) worst case where N is the cardinality of the smallest set and M is the number of \
                  sets.",
-    notes: "",
-    subcommands: &[],
     run: Some(|args| reply(args, Operation::Intersection)),
+    ..ROW
 };
 
 pub(super) static SINTERCARD: Command = Command {

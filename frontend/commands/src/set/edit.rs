@@ -1,8 +1,8 @@
 //! The commands SADD, SREM and SMOVE.
 
+use super::ROW;
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax,
-    Tips,
+    Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax, Tips,
 };
 
 pub(super) static SADD: Command = Command {
@@ -12,16 +12,12 @@ pub(super) static SADD: Command = Command {
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::GROW)]),
     tips: Tips::None,
-    categories: &[Category::Set],
-    properties: &[],
-    group: "set",
     summary: "Adds one or more members to a set. Creates the key if it doesn't exist.",
     since: "1.0.0",
     complexity: "O(1) for each element added, so O(N) to add N elements when the command is called with \
                  multiple arguments.",
-    notes: "",
-    subcommands: &[],
     run: Some(sadd),
+    ..ROW
 };
 
 pub(super) static SREM: Command = Command {

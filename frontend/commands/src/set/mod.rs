@@ -6,7 +6,7 @@ mod random;
 mod read;
 mod scan;
 
-use super::Command;
+use super::{Category, Command};
 
 /// The command table's rows for the set commands.
 pub static COMMANDS: &[&Command] = &[
@@ -28,3 +28,6 @@ pub static COMMANDS: &[&Command] = &[
     &combine::SUNION,
     &combine::SUNIONSTORE,
 ];
+
+/// The fields that the rows of this group share.
+static ROW: Command = Command::template("set", &[Category::Set]);

@@ -3,10 +3,11 @@
 use bytes::Bytes;
 use tercet_common::value::Set;
 
+use super::ROW;
 use crate::draw::{draw, next_count, places};
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-    View, parse_i64,
+    Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View,
+    parse_i64,
 };
 
 pub(super) static SPOP: Command = Command {
@@ -16,16 +17,12 @@ pub(super) static SPOP: Command = Command {
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE)]),
     tips: Tips::None,
-    categories: &[Category::Set],
-    properties: &[],
-    group: "set",
     summary: "Returns one or more random members from a set after removing them. Deletes the set if the last \
               member was popped.",
     since: "1.0.0",
     complexity: "Without the count argument O(1), otherwise O(N) where N is the value of the passed count.",
-    notes: "",
-    subcommands: &[],
     run: Some(spop),
+    ..ROW
 };
 
 pub(super) static SRANDMEMBER: Command = Command {

@@ -2,9 +2,8 @@
 
 use tercet_common::value::Set;
 
-use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-};
+use super::ROW;
+use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static SCARD: Command = Command {
     name: "scard",
@@ -13,15 +12,11 @@ pub(super) static SCARD: Command = Command {
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::INSPECT)]),
     tips: Tips::None,
-    categories: &[Category::Set],
-    properties: &[],
-    group: "set",
     summary: "Returns the number of members in a set.",
     since: "1.0.0",
     complexity: "O(1)",
-    notes: "",
-    subcommands: &[],
     run: Some(scard),
+    ..ROW
 };
 
 pub(super) static SISMEMBER: Command = Command {

@@ -2,10 +2,9 @@
 
 use tercet_common::value::Scan;
 
+use super::ROW;
 use crate::scan::{Options, next_cursor, page};
-use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-};
+use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static SSCAN: Command = Command {
     name: "sscan",
@@ -14,16 +13,12 @@ pub(super) static SSCAN: Command = Command {
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
-    categories: &[Category::Set],
-    properties: &[],
-    group: "set",
     summary: "Iterates over members of a set.",
     since: "2.8.0",
     complexity: "O(1) for every call. O(N) for a complete iteration, including enough command calls for the \
                  cursor to return back to 0. N is the number of elements inside the collection.",
-    notes: "",
-    subcommands: &[],
     run: Some(sscan),
+    ..ROW
 };
 
 fn sscan(mut args: Args) -> Result<Call, CommandError> {

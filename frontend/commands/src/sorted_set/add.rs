@@ -4,10 +4,8 @@ use bytes::Bytes;
 use tercet_common::Key;
 use tercet_common::value::{Score, SortedSet};
 
-use super::parse_score;
-use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-};
+use super::{ROW, parse_score};
+use crate::{Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static ZADD: Command = Command {
     name: "zadd",
@@ -16,16 +14,12 @@ pub(super) static ZADD: Command = Command {
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
-    categories: &[Category::SortedSet],
-    properties: &[],
-    group: "sorted-set",
     summary: "Adds one or more members to a sorted set, or updates their scores. Creates the key if it \
               doesn't exist.",
     since: "1.2.0",
     complexity: "O(log(N)) for each item added, where N is the number of elements in the sorted set.",
-    notes: "",
-    subcommands: &[],
     run: Some(zadd),
+    ..ROW
 };
 
 pub(super) static ZINCRBY: Command = Command {

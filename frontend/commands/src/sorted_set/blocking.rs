@@ -1,10 +1,11 @@
 //! The commands BZPOPMIN, BZPOPMAX and BZMPOP.
 
+use super::ROW;
 use super::pop::{End, multi_pop, pop_first};
 use crate::wait::next_seconds;
 use crate::{
-    Args, Awaited, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply,
-    Syntax, Tips, Wait,
+    Args, Awaited, Call, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax, Tips,
+    Wait,
 };
 
 pub(super) static BZPOPMIN: Command = Command {
@@ -14,16 +15,12 @@ pub(super) static BZPOPMIN: Command = Command {
     flags: &[Flag::Write, Flag::NoScript, Flag::Blocking, Flag::Fast],
     keys: Keys(&[KeySpec::range(1, -2, KeyFlags::READ_REMOVE)]),
     tips: Tips::None,
-    categories: &[Category::SortedSet],
-    properties: &[],
-    group: "sorted-set",
     summary: "Removes and returns the member with the lowest score from one or more sorted sets. Blocks \
               until a member is available otherwise. Deletes the sorted set if the last element was popped.",
     since: "5.0.0",
     complexity: "O(log(N)) with N being the number of elements in the sorted set.",
-    notes: "",
-    subcommands: &[],
     run: Some(|args| pop(args, End::Lowest)),
+    ..ROW
 };
 
 pub(super) static BZPOPMAX: Command = Command {

@@ -5,11 +5,10 @@ use hashbrown::HashMap;
 use tercet_common::pages;
 use tercet_common::value::{Score, SortedSet};
 
-use super::{pair, store};
+use super::{ROW, pair, store};
 use crate::sieve::{self, Source};
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax, Tips,
-    double,
+    Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax, Tips, double,
 };
 
 pub(super) static ZUNION: Command = Command {
@@ -22,16 +21,12 @@ pub(super) static ZUNION: Command = Command {
     flags: &[Flag::ReadOnly, Flag::MovableKeys],
     keys: Keys(&[KeySpec::counted(1, KeyFlags::READ)]),
     tips: Tips::None,
-    categories: &[Category::SortedSet],
-    properties: &[],
-    group: "sorted-set",
     summary: "Returns the union of multiple sorted sets.",
     since: "6.2.0",
     complexity: "O(N)+O(M*log(M)) with N being the sum of the sizes of the input sorted sets, and M being \
                  the number of elements in the resulting sorted set.",
-    notes: "",
-    subcommands: &[],
     run: Some(|args| parse(args, ZUNION.name, Operation::Union, Answer::Members)),
+    ..ROW
 };
 
 pub(super) static ZINTER: Command = Command {

@@ -1,9 +1,8 @@
 //! The commands ZCARD, ZCOUNT and ZLEXCOUNT.
 
+use super::ROW;
 use super::bounds::{Bounds, By};
-use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-};
+use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static ZCARD: Command = Command {
     name: "zcard",
@@ -12,15 +11,11 @@ pub(super) static ZCARD: Command = Command {
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::INSPECT)]),
     tips: Tips::None,
-    categories: &[Category::SortedSet],
-    properties: &[],
-    group: "sorted-set",
     summary: "Returns the number of members in a sorted set.",
     since: "1.2.0",
     complexity: "O(1)",
-    notes: "",
-    subcommands: &[],
     run: Some(zcard),
+    ..ROW
 };
 
 pub(super) static ZCOUNT: Command = Command {

@@ -16,7 +16,7 @@ use tercet_common::Value;
 use tercet_common::value::{Score, SortedSet};
 
 pub(crate) use self::add::{AddResult, Rules, take_flags};
-use super::{Command, CommandError, Entry, Event, Reply, View, double};
+use super::{Category, Command, CommandError, Entry, Event, Reply, View, double};
 
 /// The command table's rows for the sorted set commands.
 pub static COMMANDS: &[&Command] = &[
@@ -56,6 +56,9 @@ pub static COMMANDS: &[&Command] = &[
     &combine::ZINTERSTORE,
     &combine::ZDIFFSTORE,
 ];
+
+/// The fields that the rows of this group share.
+static ROW: Command = Command::template("sorted-set", &[Category::SortedSet]);
 
 /// Parses a score as ZADD accepts it.
 fn parse_score(text: &[u8]) -> Result<Score, CommandError> {

@@ -5,10 +5,10 @@ use std::ops::Range;
 use bytes::Bytes;
 use tercet_common::value::{Score, SortedSet};
 
-use super::pair;
+use super::{ROW, pair};
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax,
-    Tips, View, parse_i64,
+    Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax, Tips,
+    View, parse_i64,
 };
 
 pub(super) static ZPOPMIN: Command = Command {
@@ -18,17 +18,13 @@ pub(super) static ZPOPMIN: Command = Command {
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE)]),
     tips: Tips::None,
-    categories: &[Category::SortedSet],
-    properties: &[],
-    group: "sorted-set",
     summary: "Returns the lowest-scoring members from a sorted set after removing them. Deletes the sorted \
               set if the last member was popped.",
     since: "5.0.0",
     complexity: "O(log(N)*M) with N being the number of elements in the sorted set, and M being the number \
                  of elements popped.",
-    notes: "",
-    subcommands: &[],
     run: Some(|args| pop(args, End::Lowest)),
+    ..ROW
 };
 
 pub(super) static ZPOPMAX: Command = Command {

@@ -2,11 +2,9 @@
 
 use tercet_common::value::SortedSet;
 
-use super::pair;
+use super::{ROW, pair};
 use crate::draw::{OUT_OF_RANGE, draw, next_count};
-use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-};
+use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static ZRANDMEMBER: Command = Command {
     name: "zrandmember",
@@ -15,15 +13,12 @@ pub(super) static ZRANDMEMBER: Command = Command {
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
-    categories: &[Category::SortedSet],
-    properties: &[],
-    group: "sorted-set",
     summary: "Returns one or more random members from a sorted set.",
     since: "6.2.0",
     complexity: "O(N) where N is the number of elements returned",
     notes: "A negative count whose reply would take more memory than the largest value is refused.",
-    subcommands: &[],
     run: Some(zrandmember),
+    ..ROW
 };
 
 fn zrandmember(mut args: Args) -> Result<Call, CommandError> {

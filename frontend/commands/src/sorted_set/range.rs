@@ -5,10 +5,8 @@ use std::ops::Range;
 use tercet_common::value::SortedSet;
 
 use super::bounds::{Bounds, By};
-use super::{pair, store};
-use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax, Tips,
-};
+use super::{ROW, pair, store};
+use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax, Tips};
 
 pub(super) static ZRANGE: Command = Command {
     name: "zrange",
@@ -17,16 +15,12 @@ pub(super) static ZRANGE: Command = Command {
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
-    categories: &[Category::SortedSet],
-    properties: &[],
-    group: "sorted-set",
     summary: "Returns members in a sorted set within a range of indexes.",
     since: "1.2.0",
     complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of \
                  elements returned.",
-    notes: "",
-    subcommands: &[],
     run: Some(|args| answer(args, None, None)),
+    ..ROW
 };
 
 pub(super) static ZREVRANGE: Command = Command {

@@ -1,9 +1,8 @@
 //! The commands ZREM, ZREMRANGEBYRANK, ZREMRANGEBYSCORE and ZREMRANGEBYLEX.
 
+use super::ROW;
 use super::bounds::{Bounds, By};
-use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-};
+use crate::{Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static ZREM: Command = Command {
     name: "zrem",
@@ -12,17 +11,13 @@ pub(super) static ZREM: Command = Command {
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::SHRINK)]),
     tips: Tips::None,
-    categories: &[Category::SortedSet],
-    properties: &[],
-    group: "sorted-set",
     summary: "Removes one or more members from a sorted set. Deletes the sorted set if all members were \
               removed.",
     since: "1.2.0",
     complexity: "O(M*log(N)) with N being the number of elements in the sorted set and M the number of \
                  elements to be removed.",
-    notes: "",
-    subcommands: &[],
     run: Some(zrem),
+    ..ROW
 };
 
 pub(super) static ZREMRANGEBYRANK: Command = Command {

@@ -2,10 +2,9 @@
 
 use tercet_common::value::Scan;
 
+use super::ROW;
 use crate::scan::{Options, next_cursor, page};
-use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, double,
-};
+use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, double};
 
 pub(super) static ZSCAN: Command = Command {
     name: "zscan",
@@ -14,16 +13,12 @@ pub(super) static ZSCAN: Command = Command {
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
-    categories: &[Category::SortedSet],
-    properties: &[],
-    group: "sorted-set",
     summary: "Iterates over members and scores of a sorted set.",
     since: "2.8.0",
     complexity: "O(1) for every call. O(N) for a complete iteration, including enough command calls for the \
                  cursor to return back to 0. N is the number of elements inside the collection.",
-    notes: "",
-    subcommands: &[],
     run: Some(zscan),
+    ..ROW
 };
 
 fn zscan(mut args: Args) -> Result<Call, CommandError> {

@@ -1,8 +1,8 @@
 //! The commands ZSCORE, ZMSCORE, ZRANK and ZREVRANK.
 
+use super::ROW;
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-    wrong_arity,
+    Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, wrong_arity,
 };
 
 pub(super) static ZSCORE: Command = Command {
@@ -12,15 +12,11 @@ pub(super) static ZSCORE: Command = Command {
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
-    categories: &[Category::SortedSet],
-    properties: &[],
-    group: "sorted-set",
     summary: "Returns the score of a member in a sorted set.",
     since: "1.2.0",
     complexity: "O(1)",
-    notes: "",
-    subcommands: &[],
     run: Some(zscore),
+    ..ROW
 };
 
 pub(super) static ZMSCORE: Command = Command {

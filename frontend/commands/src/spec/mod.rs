@@ -58,6 +58,38 @@ pub struct Spec<R: 'static> {
 }
 
 impl<R: Copy> Spec<R> {
+    /// The template for the row of a container's HELP, which has no arguments, no keys and no tips.
+    pub const HELP: Self = Self {
+        name: "help",
+        arity: 2,
+        flags: &[Flag::Loading, Flag::Stale],
+        summary: "Returns helpful text about the different subcommands.",
+        since: "5.0.0",
+        ..Self::template("", &[])
+    };
+
+    /// Returns a nameless row from which the rows of a group take the fields that they share. Keep it in a static,
+    /// so that each of those rows still has to state its syntax, keys and tips.
+    pub const fn template(group: &'static str, categories: &'static [Category]) -> Self {
+        Self {
+            name: "",
+            arity: 1,
+            syntax: Syntax::NONE,
+            flags: &[],
+            keys: Keys::NONE,
+            tips: Tips::None,
+            categories,
+            properties: &[],
+            group,
+            summary: "",
+            since: "",
+            complexity: "O(1)",
+            notes: "",
+            subcommands: &[],
+            run: None,
+        }
+    }
+
     /// Returns a copy of this row and its subcommands in which each `run` is converted by the given function.
     /// The copy is leaked, so it lives as long as the process.
     pub fn map<S>(&self, run: fn(R) -> S) -> &'static Spec<S> {

@@ -5,10 +5,8 @@ use bytes::Bytes;
 use tercet_common::value::{Idempotence, Receipt};
 use xxhash_rust::xxh3::Xxh3Default;
 
-use super::{existing_mut, id};
-use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-};
+use super::{ROW, existing_mut, id};
+use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static XCFGSET: Command = Command {
     name: "xcfgset",
@@ -17,15 +15,11 @@ pub(super) static XCFGSET: Command = Command {
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
-    categories: &[Category::Stream],
-    properties: &[],
-    group: "stream",
     summary: "Sets for how long, and for how many messages of a producer, a stream detects duplicates.",
     since: "8.6.0",
     complexity: "O(N) where N is the number of remembered messages, which a change discards.",
-    notes: "",
-    subcommands: &[],
     run: Some(xcfgset),
+    ..ROW
 };
 
 pub(super) static XIDMPRECORD: Command = Command {

@@ -31,7 +31,7 @@ use tercet_common::value::Stream;
 pub(crate) use self::idempotence::{DURATION_SECS_MAX, RECEIPTS_MAX};
 pub(crate) use self::progress::added_up_to;
 pub(crate) use self::xreadgroup::next_claim;
-use super::{Command, CommandError, View};
+use super::{Category, Command, CommandError, View};
 
 /// The command table's rows for the stream commands.
 pub static COMMANDS: &[&Command] = &[
@@ -56,6 +56,9 @@ pub static COMMANDS: &[&Command] = &[
     &xsetid::XSETID,
     &xtrim::XTRIM,
 ];
+
+/// The fields that the rows of this group share.
+static ROW: Command = Command::template("stream", &[Category::Stream]);
 
 /// The value at which an entry's delivery count saturates. XNACK FATAL marks entries with it.
 const DELIVERIES_MAX: u64 = i64::MAX as u64;

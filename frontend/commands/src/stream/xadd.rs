@@ -6,10 +6,10 @@ use tercet_common::value::{Idempotence, Receipt, Stream, StreamEntry, StreamId};
 
 use super::idempotence::Sender;
 use super::trim::{Trim, TrimOptions};
-use super::{id, reply};
+use super::{ROW, id, reply};
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-    View, wrong_arity,
+    Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View,
+    wrong_arity,
 };
 
 pub(super) static XADD: Command = Command {
@@ -23,17 +23,14 @@ pub(super) static XADD: Command = Command {
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)
         .noting("UPDATE instead of INSERT because of the optional trimming feature")]),
     tips: Tips::None,
-    categories: &[Category::Stream],
-    properties: &[],
-    group: "stream",
     summary: "Appends a new message to a stream. Creates the key if it doesn't exist.",
     since: "5.0.0",
     complexity: "O(1) when adding a new entry, O(N) when trimming where N being the number of entries \
                  evicted.",
     notes: "IDMP and IDMPAUTO also take a complete id, as Redis writes them to an append-only file. Such an \
             entry is never a duplicate.",
-    subcommands: &[],
     run: Some(parse),
+    ..ROW
 };
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {

@@ -5,10 +5,9 @@ use tercet_common::UnixMillis;
 use tercet_common::value::{Consumer, Pending, Stream, StreamId};
 
 use super::xclaim::is_idle;
-use super::{group, id, one_more, reply};
+use super::{ROW, group, id, one_more, reply};
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-    parse_i64,
+    Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, parse_i64,
 };
 
 pub(super) static XAUTOCLAIM: Command = Command {
@@ -18,16 +17,12 @@ pub(super) static XAUTOCLAIM: Command = Command {
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::SHRINK)]),
     tips: Tips::None,
-    categories: &[Category::Stream],
-    properties: &[],
-    group: "stream",
     summary: "Changes, or acquires, ownership of messages in a consumer group, as if the messages were \
               delivered to as consumer group member.",
     since: "6.2.0",
     complexity: "O(1) if COUNT is small.",
-    notes: "",
-    subcommands: &[],
     run: Some(parse),
+    ..ROW
 };
 
 const COUNT_DEFAULT: usize = 100;

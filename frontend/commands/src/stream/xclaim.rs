@@ -4,10 +4,9 @@ use bytes::Bytes;
 use tercet_common::UnixMillis;
 use tercet_common::value::{Consumer, Group, Pending, Stream, StreamId};
 
-use super::{group, id, one_more, reply};
+use super::{ROW, group, id, one_more, reply};
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-    parse_i64, quoted,
+    Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, parse_i64, quoted,
 };
 
 pub(super) static XCLAIM: Command = Command {
@@ -20,16 +19,12 @@ pub(super) static XCLAIM: Command = Command {
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
-    categories: &[Category::Stream],
-    properties: &[],
-    group: "stream",
     summary: "Changes, or acquires, ownership of a message in a consumer group, as if the message was \
               delivered a consumer group member.",
     since: "5.0.0",
     complexity: "O(log N) with N being the number of messages in the PEL of the consumer group.",
-    notes: "",
-    subcommands: &[],
     run: Some(parse),
+    ..ROW
 };
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {

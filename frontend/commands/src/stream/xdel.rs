@@ -1,9 +1,7 @@
 //! The command XDEL.
 
-use super::id;
-use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-};
+use super::{ROW, id};
+use crate::{Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static XDEL: Command = Command {
     name: "xdel",
@@ -12,15 +10,11 @@ pub(super) static XDEL: Command = Command {
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::SHRINK)]),
     tips: Tips::None,
-    categories: &[Category::Stream],
-    properties: &[],
-    group: "stream",
     summary: "Returns the number of messages after removing them from a stream.",
     since: "5.0.0",
     complexity: "O(1) for each single item to delete in the stream, regardless of the stream size.",
-    notes: "",
-    subcommands: &[],
     run: Some(parse),
+    ..ROW
 };
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {

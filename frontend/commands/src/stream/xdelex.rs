@@ -3,11 +3,10 @@
 use bytes::Bytes;
 use tercet_common::value::StreamId;
 
-use super::id;
 use super::references::References;
+use super::{ROW, id};
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-    View,
+    Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View,
 };
 
 pub(super) static XDELEX: Command = Command {
@@ -17,15 +16,11 @@ pub(super) static XDELEX: Command = Command {
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::SHRINK)]),
     tips: Tips::None,
-    categories: &[Category::Stream],
-    properties: &[],
-    group: "stream",
     summary: "Deletes messages from a stream, with a choice of what that means for consumer groups.",
     since: "8.2.0",
     complexity: "O(1) for each ID, or O(N) with DELREF and ACKED, where N is the number of groups.",
-    notes: "",
-    subcommands: &[],
     run: Some(xdelex),
+    ..ROW
 };
 
 pub(super) static XACKDEL: Command = Command {

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use tercet_common::value::{Group, Stream, StreamId};
 
-use super::{group, id};
-use crate::help::{HELP, help};
+use super::{ROW, group, id};
+use crate::help::help;
 use crate::{
     Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
     View, wrong_subcommand_arity,
@@ -18,12 +18,9 @@ pub(super) static XGROUP: Command = Command {
     keys: Keys::NONE,
     tips: Tips::None,
     categories: &[],
-    properties: &[],
-    group: "stream",
     summary: "A container for consumer groups commands.",
     since: "5.0.0",
     complexity: "Depends on subcommand.",
-    notes: "",
     subcommands: &[
         &Command {
             name: "create",
@@ -74,7 +71,7 @@ pub(super) static XGROUP: Command = Command {
             categories: &[Category::Stream],
             group: "stream",
             run: Some(|args| help(args, &XGROUP)),
-            ..HELP
+            ..Command::HELP
         },
         &Command {
             name: "setid",
@@ -88,6 +85,7 @@ pub(super) static XGROUP: Command = Command {
         },
     ],
     run: None,
+    ..ROW
 };
 
 static SUBCOMMAND: Command = Command {
@@ -97,15 +95,11 @@ static SUBCOMMAND: Command = Command {
     flags: &[Flag::Write],
     keys: Keys::NONE,
     tips: Tips::None,
-    categories: &[Category::Stream],
-    properties: &[],
-    group: "stream",
     summary: "",
     since: "5.0.0",
     complexity: "O(1)",
-    notes: "",
-    subcommands: &[],
     run: None,
+    ..ROW
 };
 
 /// The position in a stream after which a consumer group continues to read.

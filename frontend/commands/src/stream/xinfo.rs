@@ -4,8 +4,8 @@ use tercet_common::UnixMillis;
 use tercet_common::value::{Consumer, Group, Pending, Stream, StreamId};
 
 use super::reply::number;
-use super::{group, progress, reply};
-use crate::help::{HELP, help};
+use super::{ROW, group, progress, reply};
+use crate::help::help;
 use crate::{
     Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View,
     wrong_subcommand_arity,
@@ -19,12 +19,9 @@ pub(super) static XINFO: Command = Command {
     keys: Keys::NONE,
     tips: Tips::None,
     categories: &[],
-    properties: &[],
-    group: "stream",
     summary: "A container for stream introspection commands.",
     since: "5.0.0",
     complexity: "Depends on subcommand.",
-    notes: "",
     subcommands: &[
         &Command {
             name: "consumers",
@@ -50,7 +47,7 @@ pub(super) static XINFO: Command = Command {
             categories: &[Category::Stream],
             group: "stream",
             run: Some(|args| help(args, &XINFO)),
-            ..HELP
+            ..Command::HELP
         },
         &Command {
             name: "stream",
@@ -67,6 +64,7 @@ pub(super) static XINFO: Command = Command {
         },
     ],
     run: None,
+    ..ROW
 };
 
 static SUBCOMMAND: Command = Command {
@@ -76,15 +74,11 @@ static SUBCOMMAND: Command = Command {
     flags: &[Flag::ReadOnly],
     keys: Keys::NONE,
     tips: Tips::None,
-    categories: &[Category::Stream],
-    properties: &[],
-    group: "stream",
     summary: "",
     since: "5.0.0",
     complexity: "O(1)",
-    notes: "",
-    subcommands: &[],
     run: None,
+    ..ROW
 };
 
 /// The number of entries that XINFO STREAM FULL shows of each list if COUNT is not given.

@@ -2,10 +2,8 @@
 
 use tercet_common::value::{Stream, StreamId};
 
-use super::{DELIVERIES_MAX, group, id};
-use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, quoted,
-};
+use super::{DELIVERIES_MAX, ROW, group, id};
+use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, quoted};
 
 pub(super) static XNACK: Command = Command {
     name: "xnack",
@@ -14,15 +12,11 @@ pub(super) static XNACK: Command = Command {
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
-    categories: &[Category::Stream],
-    properties: &[],
-    group: "stream",
     summary: "Gives pending messages back to their group, so that any consumer can claim them at once.",
     since: "8.8.0",
     complexity: "O(1) for each message ID processed.",
-    notes: "",
-    subcommands: &[],
     run: Some(parse),
+    ..ROW
 };
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {

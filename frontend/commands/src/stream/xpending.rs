@@ -7,10 +7,9 @@ use tercet_common::UnixMillis;
 use tercet_common::value::{Consumer, Pending, Stream, StreamId};
 
 use super::xclaim::is_idle;
-use super::{group, id, reply};
+use super::{ROW, group, id, reply};
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-    parse_i64,
+    Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, parse_i64,
 };
 
 pub(super) static XPENDING: Command = Command {
@@ -20,16 +19,12 @@ pub(super) static XPENDING: Command = Command {
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
-    categories: &[Category::Stream],
-    properties: &[],
-    group: "stream",
     summary: "Returns the information and entries from a stream consumer group's pending entries list.",
     since: "5.0.0",
     complexity: "O(N) with N being the number of elements returned, or scanned when used with the IDLE \
                  filter. The summary takes O(N) with N being the number of consumers.",
-    notes: "",
-    subcommands: &[],
     run: Some(parse),
+    ..ROW
 };
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {

@@ -4,10 +4,8 @@ use std::ops::RangeInclusive;
 
 use tercet_common::value::{Stream, StreamId};
 
-use super::{id, reply};
-use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-};
+use super::{ROW, id, reply};
+use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static XRANGE: Command = Command {
     name: "xrange",
@@ -16,16 +14,12 @@ pub(super) static XRANGE: Command = Command {
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
-    categories: &[Category::Stream],
-    properties: &[],
-    group: "stream",
     summary: "Returns the messages from a stream within a range of IDs.",
     since: "5.0.0",
     complexity: "O(N) with N being the number of elements being returned. If N is constant (e.g. always \
                  asking for the first 10 elements with COUNT), you can consider it O(1).",
-    notes: "",
-    subcommands: &[],
     run: Some(|args| parse(args, Direction::Forward)),
+    ..ROW
 };
 
 pub(super) static XREVRANGE: Command = Command {

@@ -3,10 +3,9 @@
 use tercet_common::value::{Stream, StreamId};
 
 use super::reading::{ReadPosition, Reading};
-use super::reply;
+use super::{ROW, reply};
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeyPlace, KeySpec, Keys, Property, Reply,
-    Syntax, Tips,
+    Args, Call, Command, CommandError, Flag, KeyFlags, KeyPlace, KeySpec, Keys, Property, Reply, Syntax, Tips,
 };
 
 pub(super) static XREAD: Command = Command {
@@ -16,17 +15,14 @@ pub(super) static XREAD: Command = Command {
     flags: &[Flag::ReadOnly, Flag::Blocking, Flag::MovableKeys],
     keys: Keys(&[KeySpec::new(KeyPlace::HalfAfter { keyword: "STREAMS", from: 1 }, KeyFlags::READ)]),
     tips: Tips::None,
-    categories: &[Category::Stream],
     properties: &[Property::BlocksOnRequest],
-    group: "stream",
     summary: "Returns messages from multiple streams with IDs greater than the ones requested. Blocks until \
               a message is available otherwise.",
     since: "5.0.0",
     complexity: "For each stream mentioned: O(N) with N being the number of elements being returned, it \
                  means that XREAD-ing with a fixed COUNT is O(1).",
-    notes: "",
-    subcommands: &[],
     run: Some(parse),
+    ..ROW
 };
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {

@@ -5,10 +5,9 @@ use tercet_common::value::{Consumer, Pending, Stream, StreamEntry, StreamId};
 
 use super::reading::{GroupReader, ReadPosition, Reading};
 use super::xclaim::is_idle;
-use super::{one_more, progress, reply};
+use super::{ROW, one_more, progress, reply};
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeyPlace, KeySpec, Keys, Property, Reply,
-    Syntax, Tips,
+    Args, Call, Command, CommandError, Flag, KeyFlags, KeyPlace, KeySpec, Keys, Property, Reply, Syntax, Tips,
 };
 
 pub(super) static XREADGROUP: Command = Command {
@@ -22,9 +21,7 @@ pub(super) static XREADGROUP: Command = Command {
     // Redis counts reading from a consumer group as a read, although it changes the group.
     keys: Keys(&[KeySpec::new(KeyPlace::HalfAfter { keyword: "STREAMS", from: 4 }, KeyFlags::READ)]),
     tips: Tips::None,
-    categories: &[Category::Stream],
     properties: &[Property::BlocksOnRequest],
-    group: "stream",
     summary: "Returns new or historical messages from a stream for a consumer in a group. Blocks until a \
               message is available otherwise.",
     since: "5.0.0",
@@ -33,8 +30,8 @@ pub(super) static XREADGROUP: Command = Command {
                  O(1).",
     notes: "CLAIM takes entries that were delivered in the same millisecond in the order of their ids. The \
             first CLAIM or XNACK on a stream takes time to index its pending entries.",
-    subcommands: &[],
     run: Some(parse),
+    ..ROW
 };
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {

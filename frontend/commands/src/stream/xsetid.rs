@@ -2,10 +2,8 @@
 
 use tercet_common::value::{Stream, StreamCounters, StreamId};
 
-use super::{existing_mut, id};
-use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-};
+use super::{ROW, existing_mut, id};
+use crate::{Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static XSETID: Command = Command {
     name: "xsetid",
@@ -14,15 +12,11 @@ pub(super) static XSETID: Command = Command {
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
-    categories: &[Category::Stream],
-    properties: &[],
-    group: "stream",
     summary: "An internal command for replicating stream values.",
     since: "5.0.0",
     complexity: "O(1)",
-    notes: "",
-    subcommands: &[],
     run: Some(parse),
+    ..ROW
 };
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {

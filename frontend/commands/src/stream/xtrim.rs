@@ -1,9 +1,8 @@
 //! The command XTRIM.
 
+use super::ROW;
 use super::trim::TrimOptions;
-use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-};
+use crate::{Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static XTRIM: Command = Command {
     name: "xtrim",
@@ -12,15 +11,12 @@ pub(super) static XTRIM: Command = Command {
     flags: &[Flag::Write],
     keys: Keys(&[KeySpec::at(1, KeyFlags::SHRINK)]),
     tips: Tips::None,
-    categories: &[Category::Stream],
-    properties: &[],
-    group: "stream",
     summary: "Deletes messages from the beginning of a stream.",
     since: "5.0.0",
     complexity: "O(N), with N being the number of evicted entries, and with ACKED of the pending ones among them.",
     notes: "`~` counts nodes from the first entry, so after XDEL or an exact trim it may keep other lengths than Redis.",
-    subcommands: &[],
     run: Some(parse),
+    ..ROW
 };
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {

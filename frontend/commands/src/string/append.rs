@@ -2,10 +2,9 @@
 
 use tercet_common::Value;
 
-use super::check_length;
+use super::{ROW, check_length};
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Part, Reply, Syntax,
-    Tips,
+    Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Part, Reply, Syntax, Tips,
 };
 
 pub(super) static APPEND: Command = Command {
@@ -15,15 +14,11 @@ pub(super) static APPEND: Command = Command {
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::GROW)]),
     tips: Tips::None,
-    categories: &[Category::String],
-    properties: &[],
-    group: "string",
     summary: "Appends a string to the value of a key. Creates the key if it doesn't exist.",
     since: "2.0.0",
     complexity: "O(N) where N is the length of the appended part.",
-    notes: "",
-    subcommands: &[],
     run: Some(append),
+    ..ROW
 };
 
 pub(super) static STRLEN: Command = Command {
@@ -33,15 +28,11 @@ pub(super) static STRLEN: Command = Command {
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::INSPECT)]),
     tips: Tips::None,
-    categories: &[Category::String],
-    properties: &[],
-    group: "string",
     summary: "Returns the length of a string value.",
     since: "2.2.0",
     complexity: "O(1)",
-    notes: "",
-    subcommands: &[],
     run: Some(strlen),
+    ..ROW
 };
 
 fn append(mut args: Args) -> Result<Call, CommandError> {

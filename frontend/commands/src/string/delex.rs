@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
+use super::ROW;
 use super::condition::{COMPARISONS, Comparison, Operator};
 use crate::spec::mentions;
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Part, Reply, Syntax,
-    Tips, View,
+    Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Part, Reply, Syntax, Tips, View,
 };
 
 pub(super) static DELEX: Command = Command {
@@ -16,15 +16,11 @@ pub(super) static DELEX: Command = Command {
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::VARIABLE_SHRINK).depending_on(key_flags)]),
     tips: Tips::None,
-    categories: &[Category::String],
-    properties: &[],
-    group: "string",
     summary: "Deletes a key, optionally only if its value or the value's digest meets a condition.",
     since: "8.4.0",
     complexity: "O(N) where N is the length of the string that is compared.",
-    notes: "",
-    subcommands: &[],
     run: Some(delex),
+    ..ROW
 };
 
 pub(super) static DELIFEQ: Command = Command {

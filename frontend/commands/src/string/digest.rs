@@ -2,9 +2,8 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-};
+use super::ROW;
+use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static DIGEST: Command = Command {
     name: "digest",
@@ -13,15 +12,11 @@ pub(super) static DIGEST: Command = Command {
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
-    categories: &[Category::String],
-    properties: &[],
-    group: "string",
     summary: "Returns a hash of a string, for the conditions IFDEQ and IFDNE.",
     since: "8.4.0",
     complexity: "O(N) where N is the length of the string.",
-    notes: "",
-    subcommands: &[],
     run: Some(parse),
+    ..ROW
 };
 
 /// The number of hexadecimal digits in a digest.

@@ -1,9 +1,8 @@
 //! The command GETEX.
 
+use super::ROW;
 use crate::ttl::TtlOption;
-use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-};
+use crate::{Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static GETEX: Command = Command {
     name: "getex",
@@ -15,15 +14,11 @@ pub(super) static GETEX: Command = Command {
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE).noting("RW and UPDATE because it changes the TTL")]),
     tips: Tips::None,
-    categories: &[Category::String],
-    properties: &[],
-    group: "string",
     summary: "Returns the string value of a key after setting its expiration time.",
     since: "6.2.0",
     complexity: "O(1)",
-    notes: "",
-    subcommands: &[],
     run: Some(parse),
+    ..ROW
 };
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {

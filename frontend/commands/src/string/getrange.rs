@@ -1,8 +1,7 @@
 //! GETRANGE, and its old name SUBSTR.
 
-use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Part, Reply, Syntax, Tips,
-};
+use super::ROW;
+use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Part, Reply, Syntax, Tips};
 
 pub(super) static GETRANGE: Command = Command {
     name: "getrange",
@@ -11,15 +10,11 @@ pub(super) static GETRANGE: Command = Command {
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ)]),
     tips: Tips::None,
-    categories: &[Category::String],
-    properties: &[],
-    group: "string",
     summary: "Returns a substring of the string stored at a key.",
     since: "2.4.0",
     complexity: "O(N) where N is the length of the returned string.",
-    notes: "",
-    subcommands: &[],
     run: Some(parse),
+    ..ROW
 };
 
 pub(super) static SUBSTR: Command = Command {

@@ -1,8 +1,8 @@
 //! GETSET, GETDEL: the old value, and then another or none.
 
+use super::ROW;
 use crate::{
-    Args, Call, Category, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax,
-    Tips,
+    Args, Call, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
 };
 
 pub(super) static GETSET: Command = Command {
@@ -12,15 +12,11 @@ pub(super) static GETSET: Command = Command {
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
     tips: Tips::None,
-    categories: &[Category::String],
-    properties: &[],
-    group: "string",
     summary: "Returns the previous string value of a key after setting it to a new value.",
     since: "1.0.0",
     complexity: "O(1)",
-    notes: "",
-    subcommands: &[],
     run: Some(getset),
+    ..ROW
 };
 
 pub(super) static GETDEL: Command = Command {
@@ -30,15 +26,11 @@ pub(super) static GETDEL: Command = Command {
     flags: &[Flag::Write, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_REMOVE)]),
     tips: Tips::None,
-    categories: &[Category::String],
-    properties: &[],
-    group: "string",
     summary: "Returns the string value of a key after deleting the key.",
     since: "6.2.0",
     complexity: "O(1)",
-    notes: "",
-    subcommands: &[],
     run: Some(getdel),
+    ..ROW
 };
 
 fn getset(mut args: Args) -> Result<Call, CommandError> {

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use tercet_common::{Key, Value};
 
+use super::ROW;
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-    parse_i64,
+    Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, parse_i64,
 };
 
 pub(super) static INCR: Command = Command {
@@ -15,19 +15,15 @@ pub(super) static INCR: Command = Command {
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
     tips: Tips::None,
-    categories: &[Category::String],
-    properties: &[],
-    group: "string",
     summary: "Increments the integer value of a key by one. Uses 0 as initial value if the key doesn't exist.",
     since: "1.0.0",
     complexity: "O(1)",
-    notes: "",
-    subcommands: &[],
     run: Some(|mut args| {
         let key = args.next_key()?;
         args.finish()?;
         Ok(add(key, 1))
     }),
+    ..ROW
 };
 
 pub(super) static DECR: Command = Command {

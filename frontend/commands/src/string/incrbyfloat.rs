@@ -3,10 +3,9 @@
 use bytes::Bytes;
 use tercet_common::Value;
 
+use super::ROW;
 use crate::decimal::{Decimal, Parsed};
-use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-};
+use crate::{Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static INCRBYFLOAT: Command = Command {
     name: "incrbyfloat",
@@ -15,16 +14,13 @@ pub(super) static INCRBYFLOAT: Command = Command {
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
     tips: Tips::None,
-    categories: &[Category::String],
-    properties: &[],
-    group: "string",
     summary: "Increment the floating point value of a key by a number. Uses 0 as initial value if the key doesn't exist.",
     since: "2.6.0",
     complexity: "O(1)",
     notes: "Adds in decimal, exactly, to 17 digits behind the point. Redis adds in binary floating point, whose \
             rounding shows in large numbers.",
-    subcommands: &[],
     run: Some(parse),
+    ..ROW
 };
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {

@@ -3,11 +3,12 @@
 use bytes::Bytes;
 use tercet_common::Value;
 
+use super::ROW;
 use crate::decimal::{Decimal, Parsed};
 use crate::ttl::{Deadline, TtlOption};
 use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-    View, parse_i64,
+    Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View,
+    parse_i64,
 };
 
 pub(super) static INCREX: Command = Command {
@@ -21,16 +22,13 @@ pub(super) static INCREX: Command = Command {
     flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
     keys: Keys(&[KeySpec::at(1, KeyFlags::READ_CHANGE)]),
     tips: Tips::None,
-    categories: &[Category::String],
-    properties: &[],
-    group: "string",
     summary: "Increments the number in a key within bounds, and sets its expiry. Returns the new value and \
               the increment that was applied.",
     since: "8.8.0",
     complexity: "O(1)",
     notes: "BYFLOAT adds in decimal, as INCRBYFLOAT does.",
-    subcommands: &[],
     run: Some(parse),
+    ..ROW
 };
 
 /// The options of INCREX as the client gave them. The bounds are still unparsed, because only the increment,

@@ -4,9 +4,8 @@
 //! subsequences) of `(len1 + 1) × (len2 + 1)` numbers, walked back from its end. Its size is
 //! bounded before it is allocated.
 
-use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax, Tips,
-};
+use super::ROW;
+use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax, Tips};
 
 pub(super) static LCS: Command = Command {
     name: "lcs",
@@ -15,15 +14,12 @@ pub(super) static LCS: Command = Command {
     flags: &[Flag::ReadOnly],
     keys: Keys(&[KeySpec::range(1, 2, KeyFlags::READ)]),
     tips: Tips::None,
-    categories: &[Category::String],
-    properties: &[],
-    group: "string",
     summary: "Finds the longest common substring.",
     since: "7.0.0",
     complexity: "O(N*M) where N and M are the lengths of s1 and s2, respectively",
     notes: "The table of 4-byte cells may be as large as the largest value.",
-    subcommands: &[],
     run: Some(parse),
+    ..ROW
 };
 
 #[derive(Debug, Clone, Copy, Default)]

@@ -1,7 +1,8 @@
 //! The command MGET.
 
+use super::ROW;
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Property, Reply,
+    Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Property, Reply,
     ResponsePolicy, Syntax, Tips,
 };
 
@@ -12,15 +13,12 @@ pub(super) static MGET: Command = Command {
     flags: &[Flag::ReadOnly, Flag::Fast],
     keys: Keys(&[KeySpec::range(1, -1, KeyFlags::READ)]),
     tips: Tips::MultiShard(ResponsePolicy::Concatenate),
-    categories: &[Category::String],
     properties: &[Property::RepliesPerKey],
-    group: "string",
     summary: "Returns the string values of one or more keys.",
     since: "1.0.0",
     complexity: "O(N) where N is the number of keys to retrieve.",
-    notes: "",
-    subcommands: &[],
     run: Some(parse),
+    ..ROW
 };
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {

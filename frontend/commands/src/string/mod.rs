@@ -21,7 +21,7 @@ mod setex;
 mod setrange;
 
 pub(crate) use self::condition::take_presence;
-use super::{Command, CommandError};
+use super::{Category, Command, CommandError};
 
 /// The command table's rows for the string commands.
 pub static COMMANDS: &[&Command] = &[
@@ -53,6 +53,9 @@ pub static COMMANDS: &[&Command] = &[
     &append::STRLEN,
     &getrange::SUBSTR,
 ];
+
+/// The fields that the rows of this group share.
+static ROW: Command = Command::template("string", &[Category::String]);
 
 /// Refuses a string that would grow to more than `max` bytes, before anything is allocated for it.
 fn check_length(head: usize, tail: usize, max: usize) -> Result<(), CommandError> {

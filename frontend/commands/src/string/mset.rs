@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 
+use super::ROW;
 use crate::{
-    Args, Call, Category, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply,
+    Args, Call, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply,
     ResponsePolicy, Syntax, Tips, wrong_arity,
 };
 
@@ -14,15 +15,11 @@ pub(super) static MSET: Command = Command {
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::every(2, KeyFlags::REPLACE)]),
     tips: Tips::MultiShard(ResponsePolicy::AllSucceeded),
-    categories: &[Category::String],
-    properties: &[],
-    group: "string",
     summary: "Creates or modifies the string values of one or more keys.",
     since: "1.0.1",
     complexity: "O(N) where N is the number of keys to set.",
-    notes: "",
-    subcommands: &[],
     run: Some(parse),
+    ..ROW
 };
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {

@@ -1,10 +1,11 @@
 //! The command MSETEX.
 
+use super::ROW;
 use super::condition::take_presence;
 use crate::ttl::TtlOption;
 use crate::{
-    Args, Call, Category, Command, CommandError, Entry, Event, Flag, KeyFlags, KeyPlace, KeySpec, KeyUse,
-    Keys, Part, Reply, Syntax, Tips, parse_i64,
+    Args, Call, Command, CommandError, Entry, Event, Flag, KeyFlags, KeyPlace, KeySpec, KeyUse, Keys, Part,
+    Reply, Syntax, Tips, parse_i64,
 };
 
 pub(super) static MSETEX: Command = Command {
@@ -17,15 +18,11 @@ pub(super) static MSETEX: Command = Command {
     flags: &[Flag::Write, Flag::DenyOom, Flag::MovableKeys],
     keys: Keys(&[KeySpec::new(KeyPlace::Counted { at: 1, step: 2 }, KeyFlags::REPLACE)]),
     tips: Tips::None,
-    categories: &[Category::String],
-    properties: &[],
-    group: "string",
     summary: "Sets the string values of one or more keys, with a shared expiry and condition.",
     since: "8.4.0",
     complexity: "O(N) where N is the number of keys to set.",
-    notes: "",
-    subcommands: &[],
     run: Some(parse),
+    ..ROW
 };
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {

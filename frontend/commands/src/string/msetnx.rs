@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 
+use super::ROW;
 use crate::{
-    Args, Call, Category, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Part,
-    Reply, Syntax, Tips, wrong_arity,
+    Args, Call, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Part, Reply,
+    Syntax, Tips, wrong_arity,
 };
 
 pub(super) static MSETNX: Command = Command {
@@ -14,15 +15,11 @@ pub(super) static MSETNX: Command = Command {
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::every(2, KeyFlags::CREATE)]),
     tips: Tips::None,
-    categories: &[Category::String],
-    properties: &[],
-    group: "string",
     summary: "Modifies the string values of one or more keys only when all keys don't exist.",
     since: "1.0.1",
     complexity: "O(N) where N is the number of keys to set.",
-    notes: "",
-    subcommands: &[],
     run: Some(parse),
+    ..ROW
 };
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {

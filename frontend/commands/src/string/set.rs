@@ -3,12 +3,13 @@
 use bytes::Bytes;
 use tercet_common::Value;
 
+use super::ROW;
 use super::condition::{COMPARISONS, Comparison, take_presence};
 use crate::spec::mentions;
 use crate::ttl::{Deadline, TtlOption};
 use crate::{
-    Args, Call, Category, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, Keys, Part, Reply,
-    Syntax, Tips, View,
+    Args, Call, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, Keys, Part, Reply, Syntax,
+    Tips, View,
 };
 
 pub(super) static SET: Command = Command {
@@ -23,15 +24,12 @@ pub(super) static SET: Command = Command {
         .depending_on(key_flags)
         .noting("RW and ACCESS due to the optional `GET` argument")]),
     tips: Tips::None,
-    categories: &[Category::String],
-    properties: &[],
-    group: "string",
     summary: "Sets the string value of a key, ignoring its type. The key is created if it doesn't exist.",
     since: "1.0.0",
     complexity: "O(1)",
     notes: "Without a condition, GET and KEEPTTL it costs one round trip to the replicas and no read.",
-    subcommands: &[],
     run: Some(parse),
+    ..ROW
 };
 
 /// Returns the flags of the key in one call of SET. Only the option GET needs the permission to read.

@@ -1,10 +1,9 @@
 //! SETEX, PSETEX, SETNX: SET's older spellings.
 
+use super::ROW;
 use super::set::put;
 use crate::ttl::{Base, Deadline, Unit};
-use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Part, Reply, Syntax, Tips,
-};
+use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Part, Reply, Syntax, Tips};
 
 pub(super) static SETEX: Command = Command {
     name: "setex",
@@ -13,15 +12,11 @@ pub(super) static SETEX: Command = Command {
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::at(1, KeyFlags::REPLACE)]),
     tips: Tips::None,
-    categories: &[Category::String],
-    properties: &[],
-    group: "string",
     summary: "Sets the string value and expiration time of a key. Creates the key if it doesn't exist.",
     since: "2.0.0",
     complexity: "O(1)",
-    notes: "",
-    subcommands: &[],
     run: Some(|args| set_for(args, Unit::Seconds, SETEX.name)),
+    ..ROW
 };
 
 pub(super) static PSETEX: Command = Command {

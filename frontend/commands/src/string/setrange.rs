@@ -1,9 +1,7 @@
 //! The command SETRANGE.
 
-use super::check_length;
-use crate::{
-    Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
-};
+use super::{ROW, check_length};
+use crate::{Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static SETRANGE: Command = Command {
     name: "setrange",
@@ -12,15 +10,11 @@ pub(super) static SETRANGE: Command = Command {
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::at(1, KeyFlags::CHANGE)]),
     tips: Tips::None,
-    categories: &[Category::String],
-    properties: &[],
-    group: "string",
     summary: "Overwrites a part of a string value with another by an offset. Creates the key if it doesn't exist.",
     since: "2.2.0",
     complexity: "O(N) where N is the length of the part.",
-    notes: "",
-    subcommands: &[],
     run: Some(parse),
+    ..ROW
 };
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {

@@ -7,7 +7,7 @@ mod ping;
 mod quit;
 mod select;
 
-use tercet_commands::{Category, Flag, Keys, Syntax, Tips};
+use tercet_commands::{Category, Flag};
 
 pub(crate) use self::client::list::describe as describe_client;
 use super::Spec;
@@ -25,19 +25,6 @@ pub static COMMANDS: &[&Spec] = &[
 
 /// The default fields for the table rows of connection commands.
 static ROW: Spec = Spec {
-    name: "",
-    arity: 1,
-    syntax: Syntax::NONE,
     flags: &[Flag::NoScript, Flag::Loading, Flag::Stale],
-    keys: Keys::NONE,
-    tips: Tips::None,
-    categories: &[Category::Connection],
-    properties: &[],
-    group: "connection",
-    summary: "",
-    since: "",
-    complexity: "O(1)",
-    notes: "",
-    subcommands: &[],
-    run: None,
+    ..Spec::template("connection", &[Category::Connection])
 };

@@ -9,7 +9,7 @@ use tercet_messaging::channels::Kind;
 use tercet_runner::Pending;
 
 use super::{PUBLISH, check_name};
-use crate::command::help::help;
+use crate::command::help::HELP;
 use crate::command::{Handler, Spec};
 
 static ROW: Spec = Spec {
@@ -45,19 +45,7 @@ pub(super) static PUBSUB: Spec = Spec {
             run: Some(Handler::Data(|coordinator, args| list(coordinator, args, Kind::Channel))),
             ..ROW
         },
-        &Spec {
-            name: "help",
-            arity: 2,
-            syntax: Syntax::NONE,
-            flags: &[Flag::Loading, Flag::Stale],
-            keys: Keys::NONE,
-            tips: Tips::None,
-            summary: "Returns helpful text about the different subcommands.",
-            since: "6.2.0",
-            complexity: "O(1)",
-            run: Some(Handler::Session(|context, _| help(context, "pubsub"))),
-            ..ROW
-        },
+        &Spec { group: ROW.group, since: "6.2.0", ..HELP },
         &Spec {
             name: "numpat",
             arity: 2,

@@ -9,7 +9,7 @@ use tercet_runner::{Failure, Pending};
 use tercet_scripts::{Libraries, Library, RestorePolicy};
 
 use super::{ROW, is_flush_mode, kill, start};
-use crate::command::help::help;
+use crate::command::help::HELP;
 use crate::command::{Handler, SessionContext, Spec};
 use crate::freshness::Cached;
 use crate::gateway::Gateway;
@@ -62,17 +62,7 @@ pub(super) static FUNCTION: Spec = Spec {
             run: Some(Handler::Session(flush)),
             ..ROW
         },
-        &Spec {
-            name: "help",
-            arity: 2,
-            syntax: Syntax::NONE,
-            flags: &[Flag::Loading, Flag::Stale],
-            keys: Keys::NONE,
-            tips: Tips::None,
-            summary: "Returns helpful text about the different subcommands.",
-            run: Some(Handler::Session(|context, _| help(context, "function"))),
-            ..ROW
-        },
+        &Spec { categories: ROW.categories, group: ROW.group, since: ROW.since, ..HELP },
         &Spec {
             name: "kill",
             arity: 2,

@@ -6,7 +6,7 @@ mod script;
 
 use std::sync::Arc;
 
-use tercet_commands::{Args, Category, CommandError, Flag, Keys, Reply, Syntax, Tips};
+use tercet_commands::{Args, Category, CommandError, Flag, Reply};
 use tercet_runner::{Failure, Pending, atomic};
 
 use super::{SessionContext, Spec};
@@ -26,21 +26,10 @@ pub static COMMANDS: &[&Spec] = &[
 
 /// The default fields for the table rows of scripting commands.
 static ROW: Spec = Spec {
-    name: "",
     arity: 2,
-    syntax: Syntax::NONE,
     flags: &[Flag::NoScript],
-    keys: Keys::NONE,
-    tips: Tips::None,
-    categories: &[Category::Scripting],
-    properties: &[],
-    group: "scripting",
-    summary: "",
     since: "7.0.0",
-    complexity: "O(1)",
-    notes: "",
-    subcommands: &[],
-    run: None,
+    ..Spec::template("scripting", &[Category::Scripting])
 };
 
 /// Starts work that goes on even if its client leaves.

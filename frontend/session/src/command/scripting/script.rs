@@ -4,7 +4,7 @@ use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, ResponseP
 use tercet_runner::Pending;
 
 use super::{ROW, is_flush_mode, kill, start};
-use crate::command::help::help;
+use crate::command::help::HELP;
 use crate::command::{Handler, SessionContext, Spec};
 use crate::neighbours::documents::flush_scripts;
 use crate::scripting::running::Kind;
@@ -58,18 +58,7 @@ pub(super) static SCRIPT: Spec = Spec {
             run: Some(Handler::Session(flush)),
             ..ROW
         },
-        &Spec {
-            name: "help",
-            arity: 2,
-            syntax: Syntax::NONE,
-            flags: &[Flag::Loading, Flag::Stale],
-            keys: Keys::NONE,
-            tips: Tips::None,
-            summary: "Returns helpful text about the different subcommands.",
-            since: "5.0.0",
-            run: Some(Handler::Session(|context, _| help(context, "script"))),
-            ..ROW
-        },
+        &Spec { categories: ROW.categories, group: ROW.group, ..HELP },
         &Spec {
             name: "kill",
             arity: 2,

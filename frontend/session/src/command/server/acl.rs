@@ -7,10 +7,10 @@ use tercet_commands::{
 };
 use tercet_runner::{Pending, atomic};
 
-use super::{HELP, ROW};
+use super::ROW;
 use crate::access::disconnect_revoked;
 use crate::acl::{DEFAULT_USER, Directory, is_word};
-use crate::command::help::help;
+use crate::command::help::HELP;
 use crate::command::{Handler, SessionContext, Spec};
 use crate::freshness::Cached;
 use crate::neighbours::documents::enforce;
@@ -90,7 +90,7 @@ pub(super) static ACL: Spec = Spec {
             run: Some(Handler::Session(getuser)),
             ..ROW
         },
-        &Spec { run: Some(Handler::Session(|context, _| help(context, "acl"))), ..HELP },
+        &HELP,
         &Spec {
             name: "list",
             arity: 2,

@@ -6,8 +6,8 @@ use tercet_commands::{Args, Call, CommandError, Flag, Keys, Lookup, Property, Re
 use tercet_config::DebugCommands;
 use tercet_runner::Pending;
 
-use super::{HELP, ROW};
-use crate::command::help::help;
+use super::ROW;
+use crate::command::help::HELP;
 use crate::command::{Handler, SessionContext, Spec};
 
 /// The longest time that DEBUG SLEEP accepts, in seconds.
@@ -24,7 +24,7 @@ pub(super) static DEBUG: Spec = Spec {
     since: "1.0.0",
     complexity: "Depends on subcommand.",
     subcommands: &[
-        &Spec { run: Some(Handler::Session(show_help)), ..HELP },
+        &HELP,
         &Spec {
             name: "jmap",
             arity: 2,
@@ -65,10 +65,6 @@ pub(super) static DEBUG: Spec = Spec {
     ],
     ..ROW
 };
-
-fn show_help(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    help(context, "debug")
-}
 
 fn require(context: &SessionContext<'_>, level: DebugCommands) -> Result<(), CommandError> {
     if context.gateway.config.debug_commands >= level {

@@ -8,9 +8,9 @@ use tercet_coordinator::{Busy, OpError};
 use tercet_followers::{Applied, Part};
 use tercet_runner::{Failure, Pending, atomic};
 
+use super::ROW;
 use super::sentinel::events::announce_site_role;
-use super::{HELP, ROW};
-use crate::command::help::help;
+use crate::command::help::HELP;
 use crate::command::{Handler, SessionContext, Spec};
 use crate::earlier::{apply_steps, begin_stream};
 use crate::gateway::Gateway;
@@ -121,7 +121,7 @@ pub(super) static FOLLOW: Spec = Spec {
             run: Some(Handler::Session(hello)),
             ..OWN
         },
-        &Spec { run: Some(Handler::Session(|context, _| help(context, "follow"))), ..HELP },
+        &HELP,
         &Spec {
             name: "load",
             syntax: Syntax("from to [step ...]"),

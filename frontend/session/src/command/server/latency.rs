@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use tercet_commands::{Args, CommandError, Flag, Keys, Reply, ResponsePolicy, Syntax, Tips, quoted};
 use tercet_runner::Pending;
 
-use super::{HELP, ROW};
-use crate::command::help::help;
+use super::ROW;
+use crate::command::help::HELP;
 use crate::command::table::Entry;
 use crate::command::{Handler, SessionContext, Spec};
 use crate::gateway::{Gateway, unix_seconds};
@@ -50,7 +50,7 @@ pub(super) static LATENCY: Spec = Spec {
             run: Some(Handler::Session(graph)),
             ..ROW
         },
-        &Spec { run: Some(Handler::Session(show_help)), ..HELP },
+        &HELP,
         &Spec {
             name: "histogram",
             arity: -2,
@@ -224,10 +224,6 @@ fn draw(event: &str, series: &Series, now: i64) -> String {
         let _ = writeln!(text, "\nThe first sample is {} seconds old.", now - first.second);
     }
     text
-}
-
-fn show_help(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    help(context, "latency")
 }
 
 #[cfg(test)]

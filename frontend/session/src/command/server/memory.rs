@@ -8,9 +8,9 @@ use tercet_common::Row;
 use tercet_coordinator::Accuracy;
 use tercet_runner::Pending;
 
+use super::ROW;
 use super::info::process;
-use super::{HELP, ROW};
-use crate::command::help::help;
+use crate::command::help::HELP;
 use crate::command::{Handler, SessionContext, Spec};
 
 /// The memory of one client, in bytes, above which MEMORY DOCTOR reports it.
@@ -44,7 +44,7 @@ pub(super) static MEMORY: Spec = Spec {
             run: Some(Handler::Session(doctor)),
             ..SUBCOMMAND
         },
-        &Spec { run: Some(Handler::Session(|context, _| help(context, "memory"))), ..HELP },
+        &HELP,
         // These two answer like a Redis that is built without jemalloc.
         &Spec {
             name: "malloc-stats",

@@ -22,7 +22,7 @@ mod sync;
 mod time;
 mod wait;
 
-use tercet_commands::{Flag, Keys, Syntax, Tips};
+use tercet_commands::Flag;
 
 pub(crate) use self::config::value as parameter_value;
 pub use self::config::{changed_parameters, restore_parameter};
@@ -66,33 +66,6 @@ pub static COMMANDS: &[&Spec] = &[
 
 /// The default fields for the table rows of server commands.
 static ROW: Spec = Spec {
-    name: "",
-    arity: 1,
-    syntax: Syntax::NONE,
     flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
-    keys: Keys::NONE,
-    tips: Tips::None,
-    categories: &[],
-    properties: &[],
-    group: "server",
-    summary: "",
-    since: "",
-    complexity: "O(1)",
-    notes: "",
-    subcommands: &[],
-    run: None,
-};
-
-/// The defaults for the rows of all HELP subcommands. Unlike other rows it is a constant, so that they also
-/// inherit that they have no arguments, no keys and no tips.
-const HELP: Spec = Spec {
-    name: "help",
-    arity: 2,
-    syntax: Syntax::NONE,
-    flags: &[Flag::Loading, Flag::Stale],
-    keys: Keys::NONE,
-    tips: Tips::None,
-    summary: "Returns helpful text about the different subcommands.",
-    since: "5.0.0",
-    ..ROW
+    ..Spec::template("server", &[])
 };

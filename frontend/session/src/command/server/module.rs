@@ -4,8 +4,8 @@
 use tercet_commands::{Args, CommandError, Flag, Keys, Reply, Syntax, Tips, bloom, json};
 use tercet_runner::Pending;
 
-use super::{HELP, ROW};
-use crate::command::help::help;
+use super::ROW;
+use crate::command::help::HELP;
 use crate::command::{Handler, SessionContext, Spec, search};
 
 pub(super) struct Module {
@@ -32,7 +32,7 @@ pub(super) static MODULE: Spec = Spec {
     since: "4.0.0",
     complexity: "Depends on subcommand.",
     subcommands: &[
-        &Spec { run: Some(Handler::Session(module_help)), ..HELP },
+        &HELP,
         &Spec {
             name: "list",
             arity: 2,
@@ -48,10 +48,6 @@ pub(super) static MODULE: Spec = Spec {
     ],
     ..ROW
 };
-
-fn module_help(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    help(context, "module")
-}
 
 fn module_list(_: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
     Ok(Pending::Ready(Reply::array(MODULES.map(|module| {

@@ -6,8 +6,8 @@ use tercet_commands::{
 };
 use tercet_runner::Pending;
 
-use super::{HELP, ROW};
-use crate::command::help::help;
+use super::ROW;
+use crate::command::help::HELP;
 use crate::command::{Handler, SessionContext, Spec};
 use crate::slowlog::Entry;
 
@@ -43,7 +43,7 @@ pub(super) static SLOWLOG: Spec = Spec {
             run: Some(Handler::Session(get)),
             ..ROW
         },
-        &Spec { run: Some(Handler::Session(show_help)), ..HELP },
+        &HELP,
         &Spec {
             name: "len",
             arity: 2,
@@ -110,8 +110,4 @@ fn len(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandErro
 fn reset(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
     context.gateway.slowlog.clear();
     Ok(Pending::Ready(Reply::OK))
-}
-
-fn show_help(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    help(context, "slowlog")
 }

@@ -14,8 +14,8 @@ use tercet_coordinator::snapshot::{PART_BYTES, Page, SnapshotError, media_types}
 use tercet_coordinator::{Coordinator, OpError, with_pages};
 use tercet_runner::{Failure, Pending, atomic, check_key_count, rows};
 
-use super::{HELP, ROW};
-use crate::command::help::help;
+use super::ROW;
+use crate::command::help::HELP;
 use crate::command::{Handler, SessionContext, Spec};
 
 static OWN: Spec = Spec { syntax: Syntax::NONE, keys: Keys::NONE, tips: Tips::None, since: "7.2.0", ..ROW };
@@ -52,7 +52,7 @@ pub(super) static SNAPSHOT: Spec = Spec {
             run: Some(Handler::Session(end)),
             ..OWN
         },
-        &Spec { run: Some(Handler::Session(|context, _| help(context, "snapshot"))), ..HELP },
+        &HELP,
         &Spec {
             name: "indexes",
             arity: 2,

@@ -8,12 +8,11 @@ mod pause;
 mod tracking;
 mod unblock;
 
-use tercet_commands::{Args, CommandError, Flag, Keys, Property, Syntax, Tips};
-use tercet_runner::Pending;
+use tercet_commands::{Flag, Keys, Property, Syntax, Tips};
 
 use super::ROW;
-use crate::command::help::help;
-use crate::command::{Handler, SessionContext, Spec};
+use crate::command::Spec;
+use crate::command::help::HELP;
 
 pub(super) static CLIENT: Spec = Spec {
     name: "client",
@@ -31,18 +30,7 @@ pub(super) static CLIENT: Spec = Spec {
         &tracking::CACHING,
         &labels::GETNAME,
         &tracking::GETREDIR,
-        &Spec {
-            name: "help",
-            arity: 2,
-            syntax: Syntax::NONE,
-            flags: &[Flag::Loading, Flag::Stale],
-            keys: Keys::NONE,
-            tips: Tips::None,
-            summary: "Returns helpful text about the different subcommands.",
-            since: "5.0.0",
-            run: Some(Handler::Session(show_help)),
-            ..ROW
-        },
+        &Spec { categories: ROW.categories, group: ROW.group, ..HELP },
         &list::ID,
         &list::INFO,
         &kill::KILL,
@@ -63,7 +51,3 @@ pub(super) static CLIENT: Spec = Spec {
 
 /// The flags of the CLIENT subcommands that are meant for operators.
 const ADMIN: &[Flag] = &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale];
-
-fn show_help(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    help(context, "client")
-}

@@ -10,8 +10,8 @@ use tercet_common::key::{SLOTS, hash_slot};
 use tercet_runner::Pending;
 
 use self::topology::{Node, Topology, id_of};
-use super::{HELP, ROW};
-use crate::command::help::help;
+use super::ROW;
+use crate::command::help::HELP;
 use crate::command::{Handler, SessionContext, SessionHandler, Spec};
 
 /// The error with which Redis says that it is no cluster. Clients compare its text to the letter.
@@ -61,11 +61,7 @@ pub(super) static CLUSTER: Spec = Spec {
             complexity: OF_LISTING,
             ..row("getkeysinslot", 4, "slot count", "Lists keys of a hash slot.", keys::list)
         },
-        &Spec {
-            group: "cluster",
-            run: Some(Handler::Session(|context, _| help(context, "cluster"))),
-            ..HELP
-        },
+        &Spec { group: "cluster", ..HELP },
         &row("info", 2, "", "Returns the state of the cluster.", info),
         &row("keyslot", 3, "key:string", "Returns the hash slot of a key.", key_slot),
         &row("myid", 2, "", "Returns the ID of this frontend.", my_id),

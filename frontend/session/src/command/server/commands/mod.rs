@@ -10,8 +10,8 @@ use tercet_commands::{Args, Category, CommandError, Flag, Keys, Property, Reply,
 use tercet_runner::Pending;
 
 pub(crate) use self::get_keys::keys_of;
-use super::{HELP, ROW};
-use crate::command::help::help;
+use super::ROW;
+use crate::command::help::HELP;
 use crate::command::{Handler, SessionContext, Spec};
 
 const FLAGS: &[Flag] = &[Flag::Loading, Flag::Stale];
@@ -50,7 +50,7 @@ pub(super) static COMMAND: Spec = Spec {
         &docs::DOCS,
         &get_keys::GETKEYS,
         &get_keys::GETKEYSANDFLAGS,
-        &Spec { categories: &[Category::Connection], run: Some(Handler::Session(show_help)), ..HELP },
+        &Spec { categories: &[Category::Connection], ..HELP },
         &info::INFO,
         &list::LIST,
     ],
@@ -61,8 +61,4 @@ pub(super) static COMMAND: Spec = Spec {
 fn count(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
     let count = i64::try_from(context.gateway.table.commands().count()).unwrap_or(i64::MAX);
     Ok(Pending::Ready(Reply::Integer(count)))
-}
-
-fn show_help(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    help(context, "command")
 }

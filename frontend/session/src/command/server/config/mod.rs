@@ -15,8 +15,8 @@ use tercet_runner::{Pending, atomic};
 use tokio::time::timeout;
 
 use self::parameters::{PARAMETERS, Parameter, Set};
-use super::{HELP, ROW};
-use crate::command::help::help;
+use super::ROW;
+use crate::command::help::HELP;
 use crate::command::{Handler, SessionContext, Spec};
 use crate::freshness::Cached;
 use crate::gateway::Gateway;
@@ -50,7 +50,7 @@ pub(super) static CONFIG: Spec = Spec {
             run: Some(Handler::Session(get)),
             ..ROW
         },
-        &Spec { run: Some(Handler::Session(show_help)), ..HELP },
+        &HELP,
         &Spec {
             name: "resetstat",
             arity: 2,
@@ -225,10 +225,6 @@ fn reset_stat(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, Comm
 
 fn rewrite(_: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
     Err(CommandError::text("ERR The server is running without a config file"))
-}
-
-fn show_help(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    help(context, "config")
 }
 
 #[cfg(test)]

@@ -9,9 +9,9 @@ use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Syntax, T
 use tercet_coordinator::status::FrontendStatus;
 use tercet_runner::Pending;
 
-use super::{HELP, ROW};
+use super::ROW;
 use crate::clients::Port;
-use crate::command::help::help;
+use crate::command::help::HELP;
 use crate::command::table::unknown_command;
 use crate::command::{Handler, SessionContext, Spec};
 use crate::gateway::Gateway;
@@ -87,11 +87,7 @@ pub(super) static SENTINEL: Spec = Spec {
                 address,
             )
         },
-        &Spec {
-            properties: &[Property::NeedsNoUserCheck, Property::OpenToDiscovery],
-            run: Some(Handler::Session(|context, _| help(context, "sentinel"))),
-            ..HELP
-        },
+        &Spec { properties: &[Property::NeedsNoUserCheck, Property::OpenToDiscovery], ..HELP },
         &question("master", 3, "master-name", "Describes the active frontend.", master),
         &question("masters", 2, "", "Lists the active frontend under each of `sentinel-names`.", masters),
         &question("myid", 2, "", "Returns the ID of this frontend as a sentinel.", my_id),
