@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tercet_common::value::StreamId;
 use tercet_common::{UnixMillis, Value};
 
-use super::{Args, CommandError, double, parse_i64};
+use super::{Args, Call, CommandError, Parse, double, parse_i64};
 
 /// The way a blocking command waits when its keys have nothing to give: for how long, for what, and on which
 /// keys.
@@ -77,6 +77,16 @@ pub(crate) fn next_seconds(args: &mut Args) -> Result<Option<Duration>, CommandE
         return Err(CommandError::text("ERR timeout is out of range"));
     }
     Ok(of_millis(millis as u64))
+}
+
+/// Parses a blocking command whose first argument is its timeout. `parse` takes the other arguments, which are those
+/// of the command's form that does not block.
+pub(crate) fn timeout_first(mut args: Args, parse: Parse, awaited: Awaited) -> Result<Call, CommandError> {
+    // Errors in the other arguments are reported first.
+    let timeout = next_seconds(&mut args);
+    let call = parse(args)?;
+    let wait = Wait::new(timeout?, awaited, call.keys.len());
+    Ok(call.waiting(wait))
 }
 
 /// Takes the timeout of XREAD, in whole milliseconds. Zero means no timeout, and gives `None`.

@@ -4,7 +4,7 @@ use tercet_common::value::Score;
 
 use super::globe::Point;
 use super::{ROW, cell};
-use crate::sorted_set::{AddResult, Rules, take_flags};
+use crate::sorted_set::{Rules, take_flags};
 use crate::{Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static GEOADD: Command = Command {
@@ -41,14 +41,7 @@ fn geoadd(mut args: Args) -> Result<Call, CommandError> {
     }
     Ok(Call::update(key, move |view| {
         let set = view.sorted_set_mut(0)?;
-        let (mut added, mut changed) = (0, 0);
-        for (name, score) in &members {
-            match rules.insert(set, name.clone(), *score) {
-                AddResult::Added => added += 1,
-                AddResult::Changed => changed += 1,
-                AddResult::Refused | AddResult::Same => {}
-            }
-        }
+        let (added, changed) = rules.insert_all(set, &members);
         view.notify_if(added + changed > 0, 0, Event::sorted_set("zadd"));
         Ok(Reply::Integer(if count_changed { added + changed } else { added }))
     }))

@@ -2,7 +2,7 @@
 
 use super::pop::{lmpop, pop_first};
 use super::{End, ROW, lmove};
-use crate::wait::next_seconds;
+use crate::wait::{next_seconds, timeout_first};
 use crate::{
     Args, Awaited, Call, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax, Tips,
     Wait,
@@ -45,7 +45,7 @@ pub(super) static BLMPOP: Command = Command {
               otherwise. Deletes the list if the last element was popped.",
     since: "7.0.0",
     complexity: "O(N+M) where N is the number of provided keys and M is the number of elements returned.",
-    run: Some(multi_pop),
+    run: Some(|args| timeout_first(args, lmpop, Awaited::Items)),
     ..BLPOP
 };
 
@@ -89,15 +89,6 @@ fn pop(mut args: Args, end: End) -> Result<Call, CommandError> {
         }))
     });
     Ok(pop.waiting(wait))
-}
-
-fn multi_pop(mut args: Args) -> Result<Call, CommandError> {
-    // Errors in the other arguments are reported first.
-    let timeout = next_seconds(&mut args);
-    let call = lmpop(args)?;
-    let timeout = timeout?;
-    let wait = Wait::new(timeout, Awaited::Items, call.keys.len());
-    Ok(call.waiting(wait))
 }
 
 #[cfg(test)]

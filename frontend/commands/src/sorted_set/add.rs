@@ -48,7 +48,7 @@ pub(crate) struct Rules {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum AddResult {
+enum AddResult {
     /// The options NX, XX, GT or LT kept the member from getting the score.
     Refused,
     /// The member has this score already.
@@ -58,7 +58,20 @@ pub(crate) enum AddResult {
 }
 
 impl Rules {
-    pub(crate) fn insert(self, set: &mut SortedSet, name: Bytes, score: Score) -> AddResult {
+    /// Inserts the members that the rules allow, and returns how many were added, and how many got another score.
+    pub(crate) fn insert_all(self, set: &mut SortedSet, members: &[(Bytes, Score)]) -> (i64, i64) {
+        let (mut added, mut changed) = (0, 0);
+        for (name, score) in members {
+            match self.insert(set, name.clone(), *score) {
+                AddResult::Added => added += 1,
+                AddResult::Changed => changed += 1,
+                AddResult::Refused | AddResult::Same => {}
+            }
+        }
+        (added, changed)
+    }
+
+    fn insert(self, set: &mut SortedSet, name: Bytes, score: Score) -> AddResult {
         let old = set.score(&name);
         let is_refused = match old {
             None => self.only_known,
@@ -128,14 +141,7 @@ fn zadd(mut args: Args) -> Result<Call, CommandError> {
     Ok(Call::update(key, move |view| {
         let set = view.sorted_set_mut(0)?;
         set.prefetch_changes(members.iter().map(|(name, score)| (&name[..], Some(*score))));
-        let (mut added, mut changed) = (0, 0);
-        for (name, score) in &members {
-            match rules.insert(set, name.clone(), *score) {
-                AddResult::Added => added += 1,
-                AddResult::Changed => changed += 1,
-                AddResult::Refused | AddResult::Same => {}
-            }
-        }
+        let (added, changed) = rules.insert_all(set, &members);
         view.notify_if(added + changed > 0, 0, Event::sorted_set("zadd"));
         Ok(Reply::Integer(if count_changed { added + changed } else { added }))
     }))

@@ -2,7 +2,7 @@
 
 use super::ROW;
 use super::pop::{End, multi_pop, pop_first};
-use crate::wait::next_seconds;
+use crate::wait::{next_seconds, timeout_first};
 use crate::{
     Args, Awaited, Call, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax, Tips,
     Wait,
@@ -46,7 +46,7 @@ pub(super) static BZMPOP: Command = Command {
     since: "7.0.0",
     complexity: "O(K) + O(M*log(N)) where K is the number of provided keys, N being the number of elements \
                  in the sorted set, and M being the number of elements popped.",
-    run: Some(pop_many),
+    run: Some(|args| timeout_first(args, multi_pop, Awaited::Members)),
     ..BZPOPMIN
 };
 
@@ -63,15 +63,6 @@ fn pop(mut args: Args, end: End) -> Result<Call, CommandError> {
         }))
     });
     Ok(pop.waiting(wait))
-}
-
-fn pop_many(mut args: Args) -> Result<Call, CommandError> {
-    // Errors in the other arguments are reported first.
-    let timeout = next_seconds(&mut args);
-    let call = multi_pop(args)?;
-    let timeout = timeout?;
-    let wait = Wait::new(timeout, Awaited::Members, call.keys.len());
-    Ok(call.waiting(wait))
 }
 
 #[cfg(test)]

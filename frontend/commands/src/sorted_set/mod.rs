@@ -15,7 +15,7 @@ mod score;
 use tercet_common::Value;
 use tercet_common::value::{Score, SortedSet};
 
-pub(crate) use self::add::{AddResult, Rules, take_flags};
+pub(crate) use self::add::{Rules, take_flags};
 use super::{Category, Command, CommandError, Entry, Event, Reply, View, double};
 
 /// The command table's rows for the sorted set commands.

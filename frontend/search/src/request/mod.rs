@@ -105,10 +105,6 @@ impl Query {
             QueryKind::TagValues { .. } => None,
         }
     }
-
-    pub fn has_cursor(&self) -> bool {
-        matches!(&*self.0, QueryKind::Aggregate(_, aggregate) if aggregate.paging.is_some())
-    }
 }
 
 /// Parses the arguments of FT.ALTER: `SCHEMA ADD field …`.
