@@ -77,7 +77,7 @@ pub enum Property {
     KeepsCachingChoice,
     /// The command ends all of the client's subscriptions, whatever their kind.
     EndsAllSubscriptions,
-    /// The command has the session at hand but never changes it, so a relayed session need not be saved after it.
+    /// The command never changes the session, so a relayed session need not be saved after it.
     LeavesSessionUnchanged,
     /// The command makes sense only on a connection that outlives it, so the REST gateway refuses it.
     NeedsConnection,
