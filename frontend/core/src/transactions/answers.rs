@@ -4,6 +4,11 @@
 //! proven that this frontend was still active. A batch that is sent afterwards proves that. So does
 //! a *probe*: a read in the log's partition, which every successor fences before it serves. A lease on
 //! that partition spares the probe.
+//!
+//! ```text
+//! reads  ─▶ unproven ─▶ a round of probes ─▶ awaiting a batch ─▶ answered
+//! writes ──────────────────────────────────▶
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -12,9 +17,11 @@ use smallvec::SmallVec;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Key, PartitionId};
 
+use super::Cores;
+use super::caller::Caller;
+use super::clock::Clock;
 use super::log::BatchNumber;
-use super::{Caller, Cores, Transactions};
-use crate::op::{CommitError, OpError, Written};
+use crate::op::{OpError, Written};
 use crate::rare::Branch;
 
 /// A summary of the versions that a transaction has read, which decides what its answer has to wait for.
@@ -22,7 +29,7 @@ use crate::rare::Branch;
 pub(super) struct Seen {
     /// The latest batch of the log that changed a version which the transaction has read. The answer waits
     /// until that batch is durable.
-    pub(super) batch: BatchNumber,
+    batch: BatchNumber,
     partitions: SmallVec<[PartitionId; 8]>,
 }
 
@@ -30,11 +37,17 @@ impl Seen {
     pub(super) fn add(&mut self, partition: PartitionId, changed_in: BatchNumber) {
         self.partitions.push(partition);
         if !mutants::on(Mutant::ReadUncommitted) {
-            self.batch = self.batch.max(changed_in);
+            self.wait_for(changed_in);
         }
+    }
+
+    /// Makes the answer wait until this batch is durable.
+    pub(super) fn wait_for(&mut self, batch: BatchNumber) {
+        self.batch = self.batch.max(batch);
     }
 }
 
+/// The held answer of one transaction.
 pub(super) struct Waiting {
     caller: Caller,
     seen: Seen,
@@ -52,7 +65,7 @@ impl Waiting {
         Self { caller, seen: Seen { batch, ..Seen::default() }, wrote: true, expired, deadline }
     }
 
-    fn fail(self, cores: &mut impl Cores) {
+    pub(super) fn fail(self, cores: &mut impl Cores) {
         let error = if self.wrote { OpError::Uncertain } else { OpError::ReadUnavailable };
         self.caller.answer(cores, self.expired, Err(error.into()));
     }
@@ -67,168 +80,198 @@ struct Round {
     hedge_at: Option<Duration>,
 }
 
+/// Starts a probe of a partition, for the round with this number. Its end must be told to [`Answers::probed`].
+pub(super) type Probe<'a> = &'a mut dyn FnMut(PartitionId, u64);
+
+/// Decides when the answer of an executed transaction may leave.
+///
+/// Invariant: the answers that await a batch are sorted by that batch, and every round still misses a probe.
 #[derive(Default)]
 pub(super) struct Answers {
-    /// The transactions whose answers wait for a batch to become durable, sorted by that batch.
+    /// How long reads wait for the probe of the log's partition.
+    hedge_after: Duration,
     awaiting_batch: VecDeque<Waiting>,
     /// The read-only transactions that wait for the next round of probes to begin.
     unproven: Vec<Waiting>,
     rounds: BTreeMap<u64, Round>,
+    last_round: u64,
 }
 
 impl Answers {
+    pub(super) fn new(hedge_after: Duration) -> Self {
+        Self { hedge_after, ..Self::default() }
+    }
+
     /// The number of transactions whose answers are held. All reads in one round of probes count as one.
     pub(super) fn len(&self) -> usize {
         self.awaiting_batch.len() + self.unproven.len() + self.rounds.len()
+    }
+
+    /// Holds an answer that needs no probe.
+    pub(super) fn await_batch(&mut self, waiting: Waiting) {
+        let queue = &mut self.awaiting_batch;
+        queue.insert(queue.partition_point(|other| other.seen.batch <= waiting.seen.batch), waiting);
+    }
+
+    /// Holds the answer of a read. Returns whether a lease has proven it, so that it may be due at once.
+    pub(super) fn await_read(
+        &mut self,
+        read: Waiting,
+        open: BatchNumber,
+        has_lease: impl FnOnce() -> bool,
+    ) -> bool {
+        let needs_proof = read.seen.batch != open
+            && !read.seen.partitions.is_empty()
+            && !mutants::on(Mutant::MultiReadUnproven);
+        let is_leased = needs_proof && has_lease();
+        if needs_proof && !is_leased {
+            self.unproven.push(read)
+        } else {
+            self.await_batch(read)
+        }
+        is_leased
+    }
+
+    /// Whether reads wait for [`Self::begin_probes`].
+    pub(super) fn has_unproven(&self) -> bool {
+        !self.unproven.is_empty()
+    }
+
+    /// Begins the probes for the unproven reads. `log` is the log's partition, unless that is down.
+    pub(super) fn begin_probes(&mut self, log: Option<PartitionId>, now: Duration, probe: Probe) {
+        let reads = std::mem::take(&mut self.unproven);
+        match log {
+            Some(log) => self.begin_round(reads, [log].into(), Some(now + self.hedge_after), probe),
+            None => self.probe_each(reads, probe),
+        }
+    }
+
+    /// Gives up the probes of the log's partition that are slow, and begins others for their reads.
+    pub(super) fn hedge(&mut self, now: Duration, probe: Probe) {
+        let slow = self.rounds.extract_if(.., |_, round| round.hedge_at.is_some_and(|at| now >= at));
+        let slow = slow.flat_map(|(_, round)| round.reads).collect();
+        self.probe_each(slow, probe);
+    }
+
+    /// Probes the partitions of each read's own keys, instead of the log's partition. That is a proof too,
+    /// because a successor fences a partition before it uses any of its keys.
+    fn probe_each(&mut self, reads: Vec<Waiting>, probe: Probe) {
+        for read in reads {
+            Branch::ReadProvenWithoutLog.reached();
+            let partitions = read.seen.partitions.iter().copied().collect();
+            self.begin_round(vec![read], partitions, None, probe);
+        }
+    }
+
+    fn begin_round(
+        &mut self,
+        reads: Vec<Waiting>,
+        of: BTreeSet<PartitionId>,
+        hedge_at: Option<Duration>,
+        probe: Probe,
+    ) {
+        self.last_round += 1;
+        self.rounds.insert(self.last_round, Round { reads, missing: of.len(), hedge_at });
+        of.into_iter().for_each(|partition| probe(partition, self.last_round));
+    }
+
+    /// Takes in the end of a probe. Returns the reads that cannot be proven, and must fail.
+    pub(super) fn probed(&mut self, id: u64, succeeded: bool, probe: Probe) -> Vec<Waiting> {
+        let Some(mut round) = self.rounds.remove(&id) else { return Vec::new() };
+        round.missing -= 1;
+        match succeeded {
+            true if round.missing > 0 => _ = self.rounds.insert(id, round),
+            true => round.reads.into_iter().for_each(|read| self.await_batch(read)),
+            false if round.hedge_at.is_some() => self.probe_each(round.reads, probe),
+            false => return round.reads,
+        }
+        Vec::new()
+    }
+
+    /// Gives the answers that wait for no later batch than `durable`. Writes are told of the put `written`.
+    pub(super) fn answer_durable(&mut self, cores: &mut impl Cores, durable: BatchNumber, written: &Written) {
+        let durable = if mutants::on(Mutant::AnswerBeforeLog) { BatchNumber::MAX } else { durable };
+        while let Some(waiting) = self.awaiting_batch.pop_front_if(|waiting| waiting.seen.batch <= durable) {
+            waiting.caller.answer(cores, waiting.expired, Ok(waiting.wrote.then_some(written)));
+        }
+    }
+
+    /// Fails the answers that have waited for their batch past their deadline. Call it only while the log is stalled.
+    /// A log that makes progress is only busy, and its backlog is bounded. An answer that comes late is worth more than
+    /// an uncertain one.
+    pub(super) fn fail_late(&mut self, cores: &mut impl Cores, clock: &Clock) {
+        let mut waiting = Vec::from(std::mem::take(&mut self.awaiting_batch));
+        let late = waiting.extract_if(.., |waiting| clock.now() >= waiting.deadline + clock.overtime());
+        late.for_each(|late| late.fail(cores));
+        self.awaiting_batch = waiting.into();
     }
 
     pub(super) fn check_invariants(&self) {
         assert!(self.awaiting_batch.iter().is_sorted_by_key(|waiting| waiting.seen.batch));
         assert!(self.rounds.values().all(|round| round.missing > 0));
     }
-
-    pub(super) fn is_idle(&self) -> bool {
-        self.len() == 0
-    }
 }
 
-impl Transactions {
-    pub(super) fn await_batch(&mut self, waiting: Waiting) {
-        let queue = &mut self.answers.awaiting_batch;
-        queue.insert(queue.partition_point(|other| other.seen.batch <= waiting.seen.batch), waiting);
+#[cfg(test)]
+mod tests {
+    use super::super::testing::{Outcomes, clock_at, core, key, millis};
+    use super::*;
+    use crate::op::CommitError;
+
+    /// Returns the answer for caller 0, which has read the keys `a` and `b` as batch 1 left them.
+    fn read(outcomes: &Outcomes<CommitError>) -> Waiting {
+        let mut seen = Seen::default();
+        ["a", "b"].into_iter().for_each(|name| seen.add(key(name).partition(), 1));
+        Waiting::read(Caller::Commit(outcomes.callback(0)), seen, millis(100))
     }
 
-    pub(super) fn await_read(&mut self, cores: &mut impl Cores, read: Waiting) {
-        let log = self.names.partition();
-        let is_proven_by_batch = read.seen.batch == self.log.open_position().batch;
-        if is_proven_by_batch || read.seen.partitions.is_empty() || mutants::on(Mutant::MultiReadUnproven) {
-            self.await_batch(read);
-        } else if self.uses_leases && cores.with(log, |core| core.read_under_lease(log)) {
-            self.await_batch(read);
-            self.answer_durable(cores);
-        } else {
-            self.answers.unproven.push(read);
+    #[test]
+    fn answers_leave_in_the_order_of_their_batches_or_fail_when_late() {
+        let (core, outcomes, mut answers) = (&mut core(), Outcomes::new(), Answers::default());
+        for batch in [3, 1, 2] {
+            let caller = Caller::Commit(outcomes.callback(batch));
+            answers.await_batch(Waiting::write(caller, batch, Vec::new(), millis(100)));
         }
+        answers.check_invariants();
+        answers.answer_durable(core, 2, &Written::default());
+        answers.fail_late(core, &clock_at(99));
+        assert_eq!(outcomes.take(), [(1, Ok(())), (2, Ok(()))]);
+        answers.fail_late(core, &clock_at(100));
+        assert_eq!(outcomes.take(), [(3, Err(OpError::Uncertain.into()))]);
     }
 
-    pub(super) fn drive_answers(&mut self, cores: &mut impl Cores, is_tick: bool) {
-        let reads = std::mem::take(&mut self.answers.unproven);
-        if !reads.is_empty() && self.log.is_up(cores) {
-            self.begin_round(
-                cores,
-                reads,
-                [self.names.partition()].into(),
-                Some(self.now + self.tuning.hedge_after * 2),
-            );
-        } else {
-            self.probe_each(cores, reads);
-        }
-        self.answer_durable(cores);
-        if !is_tick {
-            return;
-        }
-        let now = self.now;
-        let slow = self.answers.rounds.extract_if(.., |_, round| round.hedge_at.is_some_and(|at| now >= at));
-        let slow = slow.flat_map(|(_, round)| round.reads).collect();
-        self.probe_each(cores, slow);
-        // A log that makes progress is only busy, and its backlog is bounded. An answer that comes
-        // late is worth more than an uncertain one.
-        if now < self.log.durable_at + self.tuning.replica_timeout {
-            return;
-        }
-        let mut waiting = Vec::from(std::mem::take(&mut self.answers.awaiting_batch));
-        waiting
-            .extract_if(.., |waiting| now >= waiting.deadline + self.log_overtime)
-            .for_each(|late| late.fail(cores));
-        self.answers.awaiting_batch = waiting.into();
+    #[test]
+    fn the_open_batch_or_a_lease_spares_the_probe() {
+        let (outcomes, mut answers) = (Outcomes::new(), Answers::default());
+        assert!(!answers.await_read(read(&outcomes), 1, || true));
+        assert!(answers.await_read(read(&outcomes), 2, || true));
+        assert!(!answers.has_unproven());
+        assert!(!answers.await_read(read(&outcomes), 2, || false));
+        assert!(answers.has_unproven());
     }
 
-    fn answer_durable(&mut self, cores: &mut impl Cores) {
-        let durable = if mutants::on(Mutant::AnswerBeforeLog) { BatchNumber::MAX } else { self.log.durable };
-        while let Some(waiting) =
-            self.answers.awaiting_batch.pop_front_if(|waiting| waiting.seen.batch <= durable)
-        {
-            waiting.caller.answer(cores, waiting.expired, Ok(waiting.wrote.then_some(&self.log.written)));
+    #[test]
+    fn a_slow_probe_of_the_log_is_replaced_by_probes_of_all_partitions_that_were_read() {
+        let (core, outcomes, mut answers) = (&mut core(), Outcomes::new(), Answers::new(millis(10)));
+        let mut rounds = Vec::new();
+        let probe = &mut |_, round| rounds.push(round);
+        answers.await_read(read(&outcomes), 2, || false);
+        answers.begin_probes(Some(PartitionId::MIN), millis(0), probe);
+        answers.hedge(millis(10), probe);
+        for round in [1, 2, 2] {
+            assert_eq!(outcomes.take(), []);
+            assert!(answers.probed(round, true, probe).is_empty());
+            answers.answer_durable(core, 1, &Written::default());
         }
+        assert_eq!((rounds, outcomes.take()), (vec![1, 2, 2], vec![(0, Ok(()))]));
     }
 
-    /// Probes the partitions of each read's own keys, instead of the log's partition. That is a proof too,
-    /// because a successor fences a partition before it uses any of its keys.
-    fn probe_each(&mut self, cores: &mut impl Cores, reads: Vec<Waiting>) {
-        for read in reads {
-            Branch::ReadProvenWithoutLog.reached();
-            let partitions = read.seen.partitions.iter().copied().collect();
-            self.begin_round(cores, vec![read], partitions, None);
-        }
-    }
-
-    fn begin_round(
-        &mut self,
-        cores: &mut impl Cores,
-        reads: Vec<Waiting>,
-        partitions: BTreeSet<PartitionId>,
-        hedge_at: Option<Duration>,
-    ) {
-        let id = self.next_own_id();
-        self.answers.rounds.insert(id, Round { reads, missing: partitions.len(), hedge_at });
-        partitions.into_iter().for_each(|partition| self.probe(cores, partition, id));
-    }
-
-    pub(super) fn probed(&mut self, cores: &mut impl Cores, id: u64, succeeded: bool) {
-        let Some(mut round) = self.answers.rounds.remove(&id) else { return };
-        round.missing -= 1;
-        match succeeded {
-            true if round.missing > 0 => _ = self.answers.rounds.insert(id, round),
-            true => round.reads.into_iter().for_each(|read| self.await_batch(read)),
-            false if round.hedge_at.is_some() => self.probe_each(cores, round.reads),
-            false => round.reads.into_iter().for_each(|read| read.fail(cores)),
-        }
-    }
-}
-
-impl Caller {
-    /// Announces the keys that the transaction found expired, then answers. A transaction that
-    /// wrote comes with the put that made it durable.
-    pub(super) fn answer(
-        self,
-        cores: &mut impl Cores,
-        expired: Vec<Key>,
-        outcome: Result<Option<&Written>, CommitError>,
-    ) {
-        for key in expired {
-            cores.announce(key.partition(), |core| match outcome {
-                Ok(_) if core.expired.is_announced(&key) => {}
-                Ok(_) => {
-                    core.out.counts.expired += 1;
-                    core.out.side_effects.expired.push(key);
-                }
-                Err(CommitError::Failed(OpError::Uncertain)) => core.out.side_effects.doubtful.push(key),
-                Err(_) => {}
-            });
-        }
-        match (self, outcome) {
-            (Self::Commit(done), outcome) => done(outcome.map(drop)),
-            (Self::Lock(granted), Err(error)) => granted(Err(error)),
-            (Self::Single(op), outcome) => {
-                let partition = op.key.partition();
-                cores.announce(partition, |core| {
-                    let outcome = match outcome {
-                        Ok(Some(written)) => Ok(written.clone()),
-                        Ok(None) => {
-                            let synchronous =
-                                core.quorum_in_reach(partition).into_iter().chain(core.replicas(partition));
-                            Ok(Written {
-                                synchronous: synchronous.take(1).map(|worker| core.name(worker)).collect(),
-                                ..Written::default()
-                            })
-                        }
-                        Err(CommitError::Again) => Err(OpError::NotTaken),
-                        Err(CommitError::Failed(error)) => Err(error),
-                    };
-                    core.finish_op(*op, outcome);
-                });
-            }
-            (Self::Nobody, _) | (Self::Lock(_), Ok(_)) => {}
-        }
+    #[test]
+    fn a_read_fails_only_if_a_probe_of_its_own_partitions_does() {
+        let (outcomes, mut answers, probe) = (Outcomes::new(), Answers::default(), &mut |_, _| {});
+        answers.await_read(read(&outcomes), 2, || false);
+        answers.begin_probes(Some(PartitionId::MIN), millis(0), probe);
+        assert_eq!([1, 2].map(|round| answers.probed(round, false, probe).len()), [0, 1]);
+        assert_eq!(answers.len(), 0);
     }
 }

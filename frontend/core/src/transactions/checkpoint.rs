@@ -10,10 +10,14 @@ use std::time::Duration;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Key, Row};
 
-use super::log::{BatchNumber, Put};
+use super::LogLimits;
+use super::clock::Clock;
+use super::entry::Entry;
+use super::log::BatchNumber;
 use super::record::{Position, Redo};
-use super::working_set::{Entry, EntryId, Logged};
-use super::{Cores, Transactions};
+use super::steps;
+use super::tap::Awaited;
+use super::working_set::{EntryId, WorkingSet};
 use crate::rare::Branch;
 
 /// The most bytes of values that a checkpoint has in flight. Larger commits cost the workers less for each key, but
@@ -29,22 +33,30 @@ const SHARE_MAX: usize = WINDOW_BYTES / 32;
 /// matter, because only its changes are written.
 const PAGED_SHARE: usize = WINDOW_BYTES / 128;
 
+/// The weight that a batch adds to its segment beside its bytes: a successor has to read each one.
+const BATCH_WEIGHT: usize = 2 * 1024;
+
+/// The weight of the open segment, in multiples of the weight that starts a checkpoint, above which new
+/// transactions wait.
+const BACKLOG_SEGMENTS_MAX: usize = 3;
+
 /// The part of the transaction log between two checkpoints, with everything that must be kept until it is
 /// trimmed.
 #[derive(Default)]
-pub(super) struct Segment {
-    pub(super) number: u64,
+struct Segment {
+    number: u64,
     /// The entries of the keys that the segment names. Every entry whose last segment this is appears here.
-    pub(super) keys: Vec<EntryId>,
+    keys: Vec<EntryId>,
     /// Holders, parts and exit markers, to be deleted when the segment is trimmed.
-    pub(super) hidden_keys: Vec<Key>,
+    hidden_keys: Vec<Key>,
     /// The paged versions whose roots the segment names. Holding them pins their pages, which a replay would
     /// need.
-    pub(super) roots: Vec<Arc<Row>>,
+    roots: Vec<Arc<Row>>,
     /// The position of the segment's last batch that has changes for the archive.
-    pub(super) last_tapped: Position,
+    last_tapped: Position,
     /// An estimate, in bytes, of the memory that the segment holds and of the work of recovering it.
-    pub(super) weight: usize,
+    weight: usize,
+    /// When the segment first grew. It is empty until then.
     began_at: Option<Duration>,
     grew_at: Duration,
     /// Whether the segment holds steps that the previous checkpoint could not apply, and has logged again.
@@ -52,11 +64,7 @@ pub(super) struct Segment {
 }
 
 impl Segment {
-    pub(super) fn is_empty(&self) -> bool {
-        self.began_at.is_none()
-    }
-
-    pub(super) fn grow(&mut self, weight: usize, now: Duration) {
+    fn grow(&mut self, weight: usize, now: Duration) {
         self.began_at.get_or_insert(now);
         (self.weight, self.grew_at) = (self.weight + weight, now);
     }
@@ -64,294 +72,505 @@ impl Segment {
 
 /// A checkpoint that is under way. It puts the keys of one segment, trims that segment from the log, and
 /// unpins the keys.
-pub(super) struct Checkpoint {
-    /// The segment that the checkpoint applies and trims. It is the one before the open segment.
-    pub(super) segment: Segment,
+#[derive(Default)]
+struct Checkpoint {
+    /// The segment that the checkpoint applies and trims.
+    segment: Segment,
     stage: Stage,
     /// The batch that must be durable before the checkpoint's present stage goes on.
     after: BatchNumber,
     /// The number of the segment's keys whose puts have begun.
     begun: usize,
-    /// The bytes of the window that are in use: the sum of the `checkpoint_share` of all entries.
-    pub(super) in_flight: usize,
+    /// The bytes of the window that are in use.
+    in_flight: usize,
     failed: Vec<EntryId>,
-    pub(super) progress_at: Duration,
+    progress_at: Duration,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
 enum Stage {
+    #[default]
     Applying,
     Trimming,
     Unpinning,
 }
 
 impl Checkpoint {
+    fn keys_left(&self) -> usize {
+        self.segment.keys.len().saturating_sub(self.begun)
+    }
+
     /// The share of the segment's keys whose puts have begun, from 0 to 1.
-    pub(super) fn progress(&self) -> f64 {
-        let keys = self.segment.keys.len();
-        if self.begun < keys { self.begun as f64 / keys as f64 } else { 1.0 }
+    fn progress(&self) -> f64 {
+        if self.keys_left() > 0 { self.begun as f64 / self.segment.keys.len() as f64 } else { 1.0 }
+    }
+
+    /// Whether the checkpoint needs durable batches to be taken from the tap and released.
+    fn awaits_release(&self, Conditions { released, durable, .. }: Conditions) -> bool {
+        let last = self.segment.last_tapped;
+        released.is_some_and(|released| released < last)
+            && last <= durable
+            && !mutants::on(Mutant::TrimUnarchived)
     }
 }
 
-impl Entry {
-    fn needs_segment(&self, number: u64) -> bool {
-        self.is_recovered() || self.steps.first().is_some_and(|step| step.segment <= number)
-    }
+/// The bytes of the checkpoint's window that a key takes up, while the checkpoint waits for it.
+#[derive(Default)]
+pub(super) struct WindowShare(Option<usize>);
+
+/// The facts outside [`Checkpoints`] on which its decisions depend.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Conditions {
+    pub(super) now: Duration,
+    /// Whether somebody waits for a checkpoint.
+    pub(super) is_awaited: bool,
+    /// Whether the log has been taken over.
+    pub(super) is_log_stored: bool,
+    /// Whether the log's latest head is on a quorum.
+    pub(super) is_head_stored: bool,
+    /// Whether a large transaction is being released. Its steps reach their entries some turns after the log.
+    pub(super) is_releasing: bool,
+    pub(super) durable: Position,
+    /// See [`super::tap::Tap::released`].
+    pub(super) released: Option<Position>,
 }
 
-impl Transactions {
-    /// Keeps a key pinned until the open segment is trimmed.
-    pub(super) fn name_in_segment(&mut self, at: EntryId) {
-        self.entries.add_to_scan_order(at);
-        let (logged, open) = (&mut self.entries[at].logged, self.segment.number);
-        if logged.segment() != Some(open) {
-            self.segment.keys.push(at);
+/// The next thing that the caller must do for the checkpoints.
+#[derive(PartialEq, Eq, Debug)]
+pub(super) enum CheckpointAction {
+    /// Close the batch that ends the open segment, and call [`Checkpoints::begin`].
+    EndSegment,
+    /// Move the log's head to the open segment. This is the last trimmed batch with changes for the archive.
+    Trim(Position),
+    /// The checkpoint has ended: delete these hidden keys. Unless it has carried steps over, all steps ahead of the
+    /// segment `applied_before` are applied and trimmed.
+    CleanUp { hidden_keys: Vec<Key>, applied_before: Option<u64> },
+    /// The log has been empty for a while: delete some of its old batches.
+    ClearSlots,
+}
+
+/// The segments of the log. It decides when a checkpoint begins, how fast it puts keys, and when it trims the log.
+///
+/// ```text
+/// open segment ─▶ applying its keys ─▶ trimming the log ─▶ unpinning its keys
+///                        ╰─ steps that cannot be applied go to the next open segment
+/// ```
+///
+/// Invariant: the running checkpoint has the segment before the open one. A key that the log names is among the keys of
+/// its last segment. The bytes in flight are the sum of the [`WindowShare`]s of all entries.
+#[derive(Default)]
+pub(super) struct Checkpoints {
+    limits: LogLimits,
+    /// The segment that has the log's open batch.
+    open: Segment,
+    running: Option<Checkpoint>,
+    /// The scheduler's window, in steps. With `None`, checkpoints go as fast as they can.
+    window: Option<f64>,
+}
+
+impl Checkpoints {
+    pub(super) fn new(limits: LogLimits) -> Self {
+        Self { limits, ..Self::default() }
+    }
+
+    /// Numbers the open segment as the first one of a recovered log.
+    pub(super) fn start_at(&mut self, segment: u64) {
+        self.open.number = segment;
+    }
+
+    pub(super) fn limit(&mut self, window: Option<f64>) {
+        self.window = window;
+    }
+
+    /// The number behind the last segment that has anything, or `None` if the log is empty.
+    pub(super) fn end(&self) -> Option<u64> {
+        let is_begun = self.open.began_at.is_some();
+        (is_begun || self.running.is_some()).then_some(self.open.number + u64::from(is_begun))
+    }
+
+    /// Keeps a key pinned until the open segment is trimmed, and returns that segment's number.
+    pub(super) fn name(&mut self, entries: &mut WorkingSet, at: EntryId) -> u64 {
+        if entries.name_in(at, self.open.number) {
+            self.open.keys.push(at);
         }
-        match logged {
-            Logged::No => *logged = Logged::Sealed { segment: open },
-            Logged::Recovered { segment, .. } | Logged::Sealed { segment } => *segment = open,
-        }
+        self.open.number
     }
 
-    /// Begins a checkpoint of the open segment, and opens the next segment. `last` is the batch that ends the
-    /// checkpointed one.
-    pub(super) fn begin_checkpoint(&mut self, last: BatchNumber) {
-        let next = Segment { number: self.segment.number + 1, grew_at: self.now, ..Segment::default() };
-        let segment = std::mem::replace(&mut self.segment, next);
-        let after = if mutants::on(Mutant::ApplyBeforeLog) { 0 } else { last };
-        self.checkpoint = Some(Checkpoint {
-            segment,
-            stage: Stage::Applying,
-            after,
-            begun: 0,
-            in_flight: 0,
-            failed: Vec::new(),
-            progress_at: self.now,
-        });
+    /// Keeps hidden keys and the pages of versions until the open segment is trimmed.
+    pub(super) fn keep(
+        &mut self,
+        hidden_keys: impl IntoIterator<Item = Key>,
+        roots: impl IntoIterator<Item = Arc<Row>>,
+    ) {
+        self.open.hidden_keys.extend(hidden_keys);
+        self.open.roots.extend(roots);
     }
 
-    fn is_checkpoint_due(&self) -> bool {
-        let Segment { began_at: Some(began_at), grew_at, weight, has_carried, .. } = self.segment else {
-            return false;
-        };
-        let is_wanted =
-            self.is_closing || self.barriers.want_checkpoint() || self.now >= grew_at + self.limits.quiet;
-        // Carried steps would probably fail again if they were tried at once.
-        let rest = if has_carried { self.limits.segment_age_max / 4 } else { Duration::ZERO };
-        is_wanted && self.now >= began_at + rest
-            || weight >= self.limits.segment_max
-            || self.now >= began_at + self.limits.segment_age_max
+    /// Notes that the open segment has got records that stand for this many bytes. It is not empty afterwards.
+    pub(super) fn grow(&mut self, weight: usize, now: Duration) {
+        // One large transaction must not use up the room that others have during its checkpoint.
+        self.open.grow(weight.min(self.limits.segment_max), now);
     }
 
-    /// Returns the number of keys whose puts the running checkpoint has yet to begin.
-    pub fn checkpoint_keys_left(&self) -> usize {
-        self.checkpoint.as_ref().map_or(0, |it| it.segment.keys.len().saturating_sub(it.begun))
+    pub(super) fn batch_closed(&mut self, now: Duration) {
+        self.open.grow(BATCH_WEIGHT, now);
     }
 
-    /// Sets the scheduler's window for checkpoints. `None`, as at the start, lets them go as fast as they can.
-    pub fn limit_checkpoints(&mut self, window: Option<f64>) {
-        self.checkpoint_window = window;
+    /// Notes that this batch of the open segment has changes for the archive.
+    pub(super) fn batch_tapped(&mut self, position: Position) {
+        self.open.last_tapped = position;
     }
 
-    /// Returns the scheduler's window while checkpoints yield to clients. They do not if somebody waits for one.
-    pub(super) fn checkpoint_steps(&self) -> Option<f64> {
-        self.checkpoint_window.filter(|_| !self.is_closing && !self.barriers.want_checkpoint())
+    /// Whether the open segment is short enough for new transactions to begin.
+    pub(super) fn has_capacity(&self) -> bool {
+        self.open.weight <= BACKLOG_SEGMENTS_MAX * self.limits.segment_max
     }
 
-    /// Whether this key is put only for a checkpoint that yields to clients.
-    pub(super) fn is_put_yielding(&self, at: EntryId) -> bool {
-        let entry = &self.entries[at];
-        let is_awaited = entry.is_recovered() || entry.first_in_queue().is_some();
-        entry.checkpoint_share.is_some() && !is_awaited && self.checkpoint_steps().is_some()
+    /// How far checkpoints are behind, from 0 to 1. Bulk writers should have stopped at 1, which leaves
+    /// room for the others before [`BACKLOG_SEGMENTS_MAX`] stops everybody.
+    pub(super) fn debt(&self) -> f64 {
+        let segments = self.open.weight as f64 / self.limits.segment_max as f64;
+        debt_of(segments, self.running.as_ref().map_or(1.0, Checkpoint::progress))
+    }
+
+    /// The number of keys whose puts the running checkpoint has yet to begin.
+    pub(super) fn keys_left(&self) -> usize {
+        self.running.as_ref().map_or(0, Checkpoint::keys_left)
+    }
+
+    /// Whether checkpoints yield to clients. They do not if somebody waits for one.
+    pub(super) fn yields(&self, is_awaited: bool) -> bool {
+        self.window.is_some() && !is_awaited
+    }
+
+    /// Whether this frontend's steps of a key are put only for a checkpoint that yields to clients.
+    pub(super) fn is_put_yielding(&self, entry: &Entry, is_awaited: bool) -> bool {
+        entry.share.0.is_some() && entry.queue.first().is_none() && self.yields(is_awaited)
     }
 
     /// Returns the bytes that this checkpoint may have in flight. While it yields, it gets more than the scheduler's
     /// window as far as it falls behind the writers, which it should outrun by two to one. So its work stays even, and
     /// the delay that it causes slows down the bulk writers who made that work.
-    fn window_bytes(&self, checkpoint: &Checkpoint) -> usize {
-        let Some(steps) = self.checkpoint_steps() else { return WINDOW_BYTES };
+    fn window_bytes(&self, checkpoint: &Checkpoint, is_awaited: bool) -> usize {
+        let Some(steps) = self.window.filter(|_| !is_awaited) else { return WINDOW_BYTES };
         let applied = checkpoint.progress() * checkpoint.segment.weight as f64;
-        let behind = (self.segment.weight as f64 - applied / 2.0) / self.limits.segment_max as f64;
+        let behind = (self.open.weight as f64 - applied / 2.0) / self.limits.segment_max as f64;
         WINDOW_BYTES.min((steps * STEP_BYTES as f64).max(behind * WINDOW_BYTES as f64) as usize)
     }
 
-    /// Whether this checkpoint must not wait for the spool's readers: somebody waits for it, or it has put its keys and
-    /// is late. It is late once bulk writers are slowed down, or the next checkpoint is well past its time.
-    pub(super) fn is_trimming_urgent(&self, checkpoint: &Checkpoint) -> bool {
-        let patience = self.limits.segment_age_max * 3 / 2;
-        let is_late = self.debt() > 0.0 || self.now >= checkpoint.segment.grew_at + patience;
-        self.is_closing || self.barriers.want_checkpoint() || checkpoint.stage == Stage::Trimming && is_late
+    /// Says what the running checkpoint waits for, if it needs batches released. It must not wait for the spool's
+    /// readers if somebody waits for it, or it has put its keys and is late. It is late once bulk writers are slowed
+    /// down by a `debt`, or the next checkpoint is well past its time.
+    pub(super) fn awaited_release(&self, conditions: Conditions, debt: f64) -> Option<Awaited> {
+        let Checkpoint { segment, stage, .. } =
+            self.running.as_ref().filter(|it| it.awaits_release(conditions))?;
+        let is_late = debt > 0.0 || conditions.now >= segment.grew_at + self.limits.segment_age_max * 3 / 2;
+        let is_urgent = conditions.is_awaited || *stage == Stage::Trimming && is_late;
+        Some(Awaited { upto: segment.last_tapped, is_urgent })
     }
 
-    /// Whether [`Self::drive_checkpoint`] can begin or advance a checkpoint at once.
-    pub(super) fn checkpoint_can_go_on(&self) -> bool {
-        // The steps of a large transaction reach their entries some turns after the log.
-        if !self.log.is_stored || !self.unlocking.is_empty() {
+    /// Notes that the shell is releasing batches, which counts as progress of a checkpoint that waits for that.
+    pub(super) fn releasing(&mut self, conditions: Conditions) {
+        if let Some(checkpoint) = self.running.as_mut().filter(|it| it.awaits_release(conditions)) {
+            checkpoint.progress_at = conditions.now;
+        }
+    }
+
+    fn is_due(&self, Conditions { now, is_awaited, .. }: Conditions) -> bool {
+        let Segment { began_at: Some(began_at), grew_at, weight, has_carried, .. } = self.open else {
+            return false;
+        };
+        // Carried steps would probably fail again if they were tried at once.
+        let rest = if has_carried { self.limits.segment_age_max / 4 } else { Duration::ZERO };
+        (is_awaited || now >= grew_at + self.limits.quiet) && now >= began_at + rest
+            || weight >= self.limits.segment_max
+            || now >= began_at + self.limits.segment_age_max
+    }
+
+    /// Whether [`Self::advance`] can begin or advance a checkpoint at once.
+    pub(super) fn can_go_on(&self, conditions: Conditions) -> bool {
+        if !conditions.is_log_stored || conditions.is_releasing {
             return false;
         }
-        let Some(checkpoint) = &self.checkpoint else { return self.is_checkpoint_due() };
+        let Some(checkpoint) = &self.running else { return self.is_due(conditions) };
         // Refill the window in large steps, which the workers commit together.
-        let in_flight_max = if checkpoint.begun < checkpoint.segment.keys.len() {
-            self.window_bytes(checkpoint) / 2
+        let in_flight_max = if checkpoint.keys_left() > 0 {
+            self.window_bytes(checkpoint, conditions.is_awaited) / 2
         } else {
             0
         };
-        checkpoint.after <= self.log.durable
-            && self.log.head_put == Put::Stored
-            && !(checkpoint.stage == Stage::Trimming && self.awaits_release())
+        checkpoint.after <= conditions.durable.batch
+            && conditions.is_head_stored
+            && !(checkpoint.stage == Stage::Trimming && checkpoint.awaits_release(conditions))
             && checkpoint.in_flight <= in_flight_max
     }
 
-    /// Whether checkpoints make no progress, so that waiting for one is pointless. A checkpoint may take
-    /// longer than a command's deadline, and its puts end by themselves, so being slow is not enough.
-    fn is_checkpoint_stuck(&self) -> bool {
-        match &self.checkpoint {
-            None => self.unlocking.is_empty() && !self.checkpoint_can_go_on(),
-            Some(Checkpoint { segment, in_flight, progress_at, .. }) => {
-                segment.has_carried
-                    || *in_flight == 0 && self.now >= *progress_at + self.tuning.replica_timeout
-            }
-        }
-    }
-
     /// Returns the time up to which commands that wait for a checkpoint have run out of time: those whose
-    /// deadline is not after it fail. Returns `None` while checkpoints make progress.
-    pub(super) fn overdue_by(&self) -> Option<Duration> {
-        let oldest = self.checkpoint.as_ref().map_or(&self.segment, |checkpoint| &checkpoint.segment);
-        let overtime = if oldest.has_carried { Duration::ZERO } else { self.log_overtime };
-        self.now.checked_sub(overtime).filter(|_| self.is_checkpoint_stuck())
+    /// deadline is not after it fail. Returns `None` while checkpoints make progress. A checkpoint may take
+    /// longer than a command's deadline, and its puts end by themselves, so being slow is not enough.
+    pub(super) fn overdue_by(&self, conditions: Conditions, clock: &Clock) -> Option<Duration> {
+        let (oldest, is_stuck) = match &self.running {
+            None => (&self.open, !conditions.is_releasing && !self.can_go_on(conditions)),
+            Some(Checkpoint { segment, in_flight, progress_at, .. }) => {
+                (segment, segment.has_carried || *in_flight == 0 && clock.has_stalled(*progress_at))
+            }
+        };
+        let overtime = if oldest.has_carried { Duration::ZERO } else { clock.overtime() };
+        conditions.now.checked_sub(overtime).filter(|_| is_stuck)
     }
 
-    pub(super) fn drive_checkpoint(&mut self, cores: &mut impl Cores, is_tick: bool) {
-        if !self.checkpoint_can_go_on() {
-            let is_empty = self.log.is_stored && self.checkpoint.is_none() && self.segment.is_empty();
-            if is_tick && is_empty && self.now >= self.segment.grew_at + self.limits.segment_age_max {
-                self.clear_slots(cores);
-            }
-            return;
+    /// Begins a checkpoint of the open segment, and opens the next segment. `last` is the batch that ends the
+    /// checkpointed one.
+    pub(super) fn begin(&mut self, last: BatchNumber, now: Duration) {
+        let next = Segment { number: self.open.number + 1, grew_at: now, ..Segment::default() };
+        let segment = std::mem::replace(&mut self.open, next);
+        let after = if mutants::on(Mutant::ApplyBeforeLog) { 0 } else { last };
+        self.running = Some(Checkpoint { segment, after, progress_at: now, ..Checkpoint::default() });
+    }
+
+    /// Does one turn's share of a checkpoint, and wakes the entries that it needs put or has let go. `append` adds
+    /// records to the log, and returns their batch.
+    pub(super) fn advance(
+        &mut self,
+        entries: &mut WorkingSet,
+        conditions: Conditions,
+        is_tick: bool,
+        mut append: impl FnMut(&[u8]) -> BatchNumber,
+    ) -> Option<CheckpointAction> {
+        let (now, slice_keys, mut action) = (conditions.now, self.limits.slice_keys, None);
+        if !self.can_go_on(conditions) {
+            let is_empty = is_tick && conditions.is_log_stored && self.end().is_none();
+            let is_old = is_empty && now >= self.open.grew_at + self.limits.segment_age_max;
+            return is_old.then_some(CheckpointAction::ClearSlots);
         }
-        let Some(mut checkpoint) = self.checkpoint.take() else {
-            let last = self.close_batch(true);
-            return self.begin_checkpoint(last);
-        };
+        let Some(mut checkpoint) = self.running.take() else { return Some(CheckpointAction::EndSegment) };
         match checkpoint.stage {
-            Stage::Applying if checkpoint.begun < checkpoint.segment.keys.len() => {
-                self.begin_puts(&mut checkpoint)
+            Stage::Applying if checkpoint.keys_left() > 0 => {
+                self.begin_puts(entries, &mut checkpoint, conditions.is_awaited)
             }
             Stage::Applying => {
-                let failed = checkpoint
-                    .failed
-                    .split_off(checkpoint.failed.len().saturating_sub(self.limits.slice_keys));
-                failed.into_iter().for_each(|at| self.carry_over(at, &mut checkpoint));
+                for at in checkpoint.failed.split_off(checkpoint.failed.len().saturating_sub(slice_keys)) {
+                    if let Some(records) = self.carry_over(entries, at, &mut checkpoint.segment, now) {
+                        checkpoint.after = append(&records);
+                    }
+                }
                 if checkpoint.failed.is_empty() {
                     checkpoint.stage = Stage::Trimming;
                 }
             }
             Stage::Trimming => {
-                Branch::LogTrimmed.reached();
-                (self.log.head.first_segment, self.log.head_put) = (self.segment.number, Put::Due);
-                self.log.head_steps = Vec::new();
-                if let Some(after) = &mut self.log.head.complete_after {
-                    *after = checkpoint.segment.last_tapped.max(*after);
-                }
+                action = Some(CheckpointAction::Trim(checkpoint.segment.last_tapped));
                 checkpoint.stage = Stage::Unpinning;
             }
             Stage::Unpinning if checkpoint.segment.keys.is_empty() => {
-                return self.end_checkpoint(cores, checkpoint.segment);
+                let applied_before = (!self.open.has_carried).then_some(self.open.number);
+                return Some(CheckpointAction::CleanUp {
+                    hidden_keys: checkpoint.segment.hidden_keys,
+                    applied_before,
+                });
             }
             Stage::Unpinning => {
                 let Segment { keys, number, .. } = &mut checkpoint.segment;
-                for at in keys.drain(keys.len().saturating_sub(self.limits.slice_keys)..) {
-                    if self.entries.contains(at) && self.entries[at].logged.segment() == Some(*number) {
-                        assert!(self.entries[at].steps.is_empty(), "only applied steps are trimmed");
-                        self.entries[at].logged = Logged::No;
-                        self.due.push_back(at);
+                for at in keys.drain(keys.len().saturating_sub(slice_keys)..) {
+                    if entries.get_mut(at).is_some_and(|entry| entry.steps.trimmed(*number)) {
+                        entries.wake(at);
                     }
                 }
             }
         }
-        self.checkpoint = Some(Checkpoint { progress_at: self.now, ..checkpoint });
-        self.advance_due(cores);
+        self.running = Some(Checkpoint { progress_at: now, ..checkpoint });
+        action
     }
 
-    fn begin_puts(&mut self, checkpoint: &mut Checkpoint) {
-        let window_bytes = self.window_bytes(checkpoint);
+    fn begin_puts(&self, entries: &mut WorkingSet, checkpoint: &mut Checkpoint, is_awaited: bool) {
+        let window_bytes = self.window_bytes(checkpoint, is_awaited);
         for &at in checkpoint.segment.keys[checkpoint.begun..].iter().take(self.limits.slice_keys) {
             if checkpoint.in_flight >= window_bytes {
                 return;
             }
             checkpoint.begun += 1;
-            if self.entries.contains(at) {
-                let entry = &mut self.entries[at];
-                let bytes = |row: &Arc<Row>| {
-                    if row.content.is_paged() { PAGED_SHARE } else { row.content.data_len() }
-                };
-                let share = entry.row().map_or(0, bytes).clamp(SHARE_MIN, SHARE_MAX);
-                // Each checkpoint makes an attempt of its own.
-                (entry.checkpoint_share, entry.load_failure) = (Some(share), None);
-                checkpoint.in_flight += share;
-                self.due.push_back(at);
-            }
+            let Some(entry) = entries.get_mut(at) else { continue };
+            let bytes =
+                |row: &Arc<Row>| if row.content.is_paged() { PAGED_SHARE } else { row.content.data_len() };
+            let share = entry.row().map_or(0, bytes).clamp(SHARE_MIN, SHARE_MAX);
+            (entry.share.0, checkpoint.in_flight) = (Some(share), checkpoint.in_flight + share);
+            // Each checkpoint makes an attempt of its own.
+            entries.wake(at).retry();
         }
     }
 
-    /// Advances a key that the checkpoint waits for: starts to apply its steps, or else releases its share of
-    /// the window. A key whose steps cannot be applied is noted, to be carried over.
-    pub(super) fn checkpoint_entry(&mut self, cores: &mut impl Cores, at: EntryId) {
-        let entry = &mut self.entries[at];
-        let (Some(share), Some(checkpoint)) = (entry.checkpoint_share, &mut self.checkpoint) else { return };
-        if entry.needs_segment(checkpoint.segment.number) {
-            if entry.load_failure.is_none()
-                && cores.with(entry.partition, |core| core.is_reachable(entry.partition))
-            {
-                return self.work_on(cores, at);
+    /// Looks at an entry that has changed, and returns whether the checkpoint needs its steps applied. If not, the key
+    /// gives its share of the window back. A key whose steps cannot be applied is noted, to be carried over.
+    pub(super) fn needs_applied(
+        &mut self,
+        at: EntryId,
+        entry: &mut Entry,
+        is_reachable: impl FnOnce() -> bool,
+        now: Duration,
+    ) -> bool {
+        let (Some(share), Some(checkpoint)) = (entry.share.0, &mut self.running) else { return false };
+        if entry.steps.need(checkpoint.segment.number) {
+            if !entry.has_failed() && is_reachable() {
+                return true;
             }
             checkpoint.failed.push(at);
         }
-        entry.checkpoint_share = None;
-        (checkpoint.in_flight, checkpoint.progress_at) = (checkpoint.in_flight - share, self.now);
+        (entry.share.0, checkpoint.in_flight, checkpoint.progress_at) =
+            (None, checkpoint.in_flight - share, now);
+        false
     }
 
-    /// Logs all steps of a key again, in one batch of the open segment, because the checkpoint could not
-    /// apply them. The old segment can then be trimmed.
-    fn carry_over(&mut self, at: EntryId, checkpoint: &mut Checkpoint) {
-        if !self.entries.contains(at) || !self.entries[at].needs_segment(checkpoint.segment.number) {
-            return;
-        }
+    /// Moves all steps of a key to the open segment, because the checkpoint could not apply them. Returns their
+    /// records, which must be logged again in one batch. The `old` segment can then be trimmed.
+    fn carry_over(
+        &mut self,
+        entries: &mut WorkingSet,
+        at: EntryId,
+        old: &mut Segment,
+        now: Duration,
+    ) -> Option<Vec<u8>> {
+        let Entry { key, steps, .. } = entries.get_mut(at).filter(|entry| entry.steps.need(old.number))?;
         Branch::StepsCarried.reached();
-        let (entry, mut records) = (&mut self.entries[at], Vec::new());
-        if entry.recounted_in == Some(checkpoint.segment.number) {
-            entry.recounted_in = Some(self.segment.number);
-        }
-        for step in &mut entry.steps {
-            step.segment = self.segment.number;
-            if !mutants::on(Mutant::TrimWithoutCarry) {
-                step.redo.encode(&entry.key, Some(step.position), &mut records);
-            }
+        let carried = steps.carry_over(old.number);
+        for step in carried {
             if let Redo::Apart { name, .. } = &step.redo {
-                self.segment
-                    .hidden_keys
-                    .extend(checkpoint.segment.hidden_keys.extract_if(.., |other| other == name));
+                self.open.hidden_keys.extend(old.hidden_keys.extract_if(.., |other| other == name));
             }
         }
-        self.segment
-            .roots
-            .extend(checkpoint.segment.roots.iter().filter(|row| row.key == entry.key).cloned());
+        self.open.roots.extend(old.roots.iter().filter(|row| row.key == *key).cloned());
+        let records =
+            if mutants::on(Mutant::TrimWithoutCarry) { Vec::new() } else { steps::encode(key, carried) };
         // Carried steps add no weight, or they would keep other keys out of the log.
-        let weight = self.segment.weight;
-        checkpoint.after = self.append(&records, 0).batch;
-        (self.segment.weight, self.segment.has_carried) = (weight, true);
-        self.name_in_segment(at);
+        self.open.grow(0, now);
+        self.open.has_carried = true;
+        self.name(entries, at);
+        Some(records)
     }
 
-    fn end_checkpoint(&mut self, cores: &mut impl Cores, trimmed: Segment) {
-        trimmed.hidden_keys.into_iter().for_each(|name| self.delete(cores, name));
-        if !self.segment.has_carried {
-            self.barriers.applied_before(self.segment.number);
+    /// Panics unless the invariant holds. Returns the number of the open segment.
+    pub(super) fn check_invariants(&self, entries: &WorkingSet) -> u64 {
+        assert!(self.running.iter().all(|running| running.segment.number + 1 == self.open.number));
+        let shares: usize = entries.iter().filter_map(|(_, entry)| entry.share.0).sum();
+        assert_eq!(shares, self.running.as_ref().map_or(0, |checkpoint| checkpoint.in_flight));
+        for (at, last) in entries.iter().filter_map(|(at, entry)| Some((at, entry.steps.named_in()?))) {
+            let mut segments = self.running.iter().map(|checkpoint| &checkpoint.segment).chain([&self.open]);
+            assert!(segments.any(|segment| segment.number == last && segment.keys.contains(&at)));
         }
-        // There may be no later frontend that uses this log.
-        if self.is_closing && self.segment.is_empty() {
-            self.clear_slots(cores);
+        self.open.number
+    }
+}
+
+/// Returns the [debt](Checkpoints::debt) for an open segment that weighs `segments` times its limit, while the
+/// checkpoint has made this `progress`. Bulk writers may fill one segment at once, and a second one as the checkpoint
+/// advances. With a fixed bound, they would reach it early and then stand still until the checkpoint ends.
+fn debt_of(segments: f64, progress: f64) -> f64 {
+    (2.0 * (segments - progress) - 1.0).clamp(0.0, 1.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::{batch, core, key, millis, pin_loaded, row};
+    use super::*;
+    use crate::op::Written;
+
+    /// A log whose first batch has changed one key, and names the hidden key `part`.
+    struct OneKey {
+        checkpoints: Checkpoints,
+        entries: WorkingSet,
+        at: EntryId,
+        conditions: Conditions,
+    }
+
+    impl OneKey {
+        fn new() -> Self {
+            let (mut checkpoints, mut entries) = (Checkpoints::default(), WorkingSet::default());
+            let (at, row) = (pin_loaded(&mut core(), &mut entries, "k"), row("k", None));
+            let segment = checkpoints.name(&mut entries, at);
+            entries[at].change(row.clone(), Redo::Put(row.content.clone()), batch(1), segment);
+            checkpoints.keep([key("part")], []);
+            checkpoints.grow(1, millis(0));
+            let conditions =
+                Conditions { is_log_stored: true, is_head_stored: true, ..Conditions::default() };
+            Self { checkpoints, entries, at, conditions }
         }
+
+        /// Carried steps go to batch 2.
+        fn advance(&mut self) -> Option<CheckpointAction> {
+            let action = self.checkpoints.advance(&mut self.entries, self.conditions, false, |_| 2);
+            self.checkpoints.check_invariants(&self.entries);
+            action
+        }
+
+        /// Takes a checkpoint to where it has asked for the key's put, and says whether that put succeeds.
+        fn apply(&mut self, is_reachable: bool) {
+            self.checkpoints.begin(1, millis(0));
+            assert!(!self.checkpoints.can_go_on(self.conditions), "the segment is not durable");
+            self.conditions.durable = batch(1);
+            assert_eq!((self.advance(), self.entries.next_due()), (None, Some(self.at)));
+            let entry = &mut self.entries[self.at];
+            while self.checkpoints.needs_applied(self.at, entry, || is_reachable, millis(0)) {
+                let (.., work) = entry.begin_work(batch(1), millis(0)).unwrap();
+                entry.work_ended(work, Some(Written::default()), None, millis(0));
+            }
+            assert_eq!(self.advance(), None);
+        }
+
+        /// Takes a trimmed checkpoint to its end, and returns its `applied_before`.
+        fn end(&mut self) -> Option<u64> {
+            assert_eq!(self.advance(), None);
+            let Some(CheckpointAction::CleanUp { hidden_keys, applied_before }) = self.advance() else {
+                panic!()
+            };
+            assert_eq!(hidden_keys, [key("part")]);
+            applied_before
+        }
+    }
+
+    #[test]
+    fn a_checkpoint_begins_after_a_quiet_time_or_for_a_waiter() {
+        let OneKey { checkpoints, conditions, .. } = OneKey::new();
+        let quiet = Conditions { now: LogLimits::default().quiet, ..conditions };
+        let all = [
+            conditions,
+            quiet,
+            Conditions { is_awaited: true, ..conditions },
+            Conditions { is_releasing: true, ..quiet },
+        ];
+        assert_eq!(all.map(|conditions| checkpoints.can_go_on(conditions)), [false, true, true, false]);
+    }
+
+    #[test]
+    fn a_segment_is_trimmed_once_it_is_applied_and_released() {
+        let mut log = OneKey::new();
+        log.checkpoints.batch_tapped(batch(1));
+        log.conditions.released = Some(batch(0));
+        log.apply(true);
+        let awaited = log.checkpoints.awaited_release(log.conditions, 0.0);
+        assert_eq!((log.advance(), awaited), (None, Some(Awaited { upto: batch(1), is_urgent: false })));
+        log.conditions.released = Some(batch(1));
+        assert_eq!(log.advance(), Some(CheckpointAction::Trim(batch(1))));
+        assert_eq!(
+            (log.end(), log.entries[log.at].steps.named_in(), log.checkpoints.end()),
+            (Some(1), None, None)
+        );
+    }
+
+    #[test]
+    fn carried_steps_are_durable_again_before_their_old_segment_is_trimmed() {
+        let mut log = OneKey::new();
+        log.apply(false);
+        assert_eq!(log.advance(), None);
+        log.conditions.durable = batch(2);
+        assert_eq!(log.advance(), Some(CheckpointAction::Trim(Position::default())));
+        assert_eq!(
+            (log.end(), log.entries[log.at].steps.named_in(), log.checkpoints.end()),
+            (None, Some(1), Some(2))
+        );
+    }
+
+    #[test]
+    fn stopped_writers_go_on_as_the_checkpoint_advances() {
+        assert_eq!([0.0, 0.5, 1.0].map(|progress| debt_of(1.25, progress)), [1.0, 0.5, 0.0]);
+        assert_eq!([debt_of(0.5, 0.0), debt_of(2.0, 1.0)], [0.0, 1.0]);
     }
 }

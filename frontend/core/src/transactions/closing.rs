@@ -1,43 +1,55 @@
 //! Closing the log, so that its keys can go to other logs: `docs/protocol/shards.md#resharding`.
 
-use tercet_common::mutants::{self, Mutant};
+use std::time::Duration;
 
-use super::{Cores, Event, Transactions};
+use tercet_common::Key;
+use tercet_common::mutants::{self, Mutant};
+use tercet_ring::Partitions;
+
+use super::{Cores, Event};
 use crate::key_queue::Queued;
 use crate::op::{CommitError, OpError};
 
-impl Transactions {
-    /// Starts to close the log: no more transactions begin, and checkpoints empty it. The caller must run a
-    /// turn of the transactions soon afterwards.
-    pub fn close(&mut self) {
+/// Decides which keys may enter the log.
+///
+/// Invariant: every key that is locked or logged lies in the log's partitions. A log that is closing never opens again.
+pub(super) struct Gate {
+    partitions: Partitions,
+    is_closing: bool,
+}
+
+impl Gate {
+    pub(super) fn new(partitions: Partitions) -> Self {
+        Self { partitions, is_closing: false }
+    }
+
+    pub(super) fn close(&mut self) {
         self.is_closing = true;
     }
 
-    /// Whether closing has finished: the stored log names no key, and this frontend will never add one.
-    pub fn is_closed(&self) -> bool {
-        // A key stays pinned until the head that trims its last segment is on a quorum.
-        let is_empty = self.entries.is_empty() && self.checkpoint.is_none() && self.segment.is_empty()
-            || mutants::on(Mutant::CloseUntrimmed)
-                && self.entries.iter().all(|(_, key)| key.steps.is_empty())
-            || mutants::on(Mutant::CloseUnapplied);
-        let is_recovered = self.log.is_stored || mutants::on(Mutant::CloseUnrecovered);
-        self.is_closing && is_recovered && is_empty && self.in_flight() == 0
+    pub(super) fn is_closing(&self) -> bool {
+        self.is_closing
+    }
+
+    /// Whether the key belongs to this log's shard.
+    pub(super) fn covers(&self, key: &Key) -> bool {
+        self.partitions.has(key.partition())
     }
 
     /// Refuses an event that would begin a transaction while the log is closing, or lock a key of another
     /// shard. Returns the event that is left to handle: the same one if it is allowed, or the abort of a
     /// refused transaction.
-    pub(super) fn screen(&self, cores: &mut impl Cores, event: Event) -> Option<Event> {
+    pub(super) fn screen(&self, cores: &mut impl Cores, event: Event, now: Duration) -> Option<Event> {
         let is_closing = self.is_closing && !mutants::on(Mutant::BeginAfterClose);
         match event {
             Event::Begin(lock) | Event::BeginRead(lock) if is_closing => {
                 (lock.granted)(Err(OpError::MOVING.into()))
             }
             Event::Write(op) if is_closing => cores.with(op.key.partition(), |core| {
-                core.finish_op(Queued::write(op, self.now, self.now), Err(OpError::MOVING))
+                core.finish_op(Queued::write(op, now, now), Err(OpError::MOVING))
             }),
             Event::Begin(lock) | Event::BeginRead(lock) | Event::Extend(lock)
-                if !lock.keys.iter().all(|key| self.names.partitions.has(key.partition())) =>
+                if !lock.keys.iter().all(|key| self.covers(key)) =>
             {
                 (lock.granted)(Err(CommitError::Failed(OpError::OtherShard)));
                 return Some(Event::Abort(lock.id));
@@ -45,5 +57,32 @@ impl Transactions {
             event => return Some(event),
         }
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::{Outcomes, core, key, millis};
+    use super::*;
+
+    #[test]
+    fn a_closing_log_lets_only_running_transactions_go_on() {
+        let (core, outcomes, mut gate) = (&mut core(), Outcomes::new(), Gate::new(Partitions::ALL));
+        gate.close();
+        assert!(gate.screen(core, Event::Begin(outcomes.lock(1, &["a"])), millis(0)).is_none());
+        assert!(matches!(
+            gate.screen(core, Event::Extend(outcomes.lock(2, &["a"])), millis(0)),
+            Some(Event::Extend(_))
+        ));
+        assert_eq!(outcomes.take(), [(1, Err(OpError::MOVING.into()))]);
+    }
+
+    #[test]
+    fn a_key_of_another_shard_aborts_its_transaction() {
+        let other = Partitions::split(2).into_iter().find(|shard| !shard.has(key("a").partition())).unwrap();
+        let outcomes = Outcomes::new();
+        let left = Gate::new(other).screen(&mut core(), Event::Extend(outcomes.lock(1, &["a"])), millis(0));
+        assert!(matches!(left, Some(Event::Abort(1))));
+        assert_eq!(outcomes.take(), [(1, Err(OpError::OtherShard.into()))]);
     }
 }

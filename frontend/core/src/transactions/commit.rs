@@ -1,22 +1,23 @@
-//! From a transaction's changes to the log and the working set.
+//! From a transaction's changes to the records of the log, or to a direct put.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use hashbrown::HashSet;
-use smallvec::SmallVec;
 use tercet_common::body::Holder;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::value::EDITS_BYTES_MAX;
-use tercet_common::{Content, Key, Row, RowId};
+use tercet_common::{Content, Incarnation, Key, Row, RowId, UnixMillis};
 
-use super::answers::Waiting;
+use super::earlier::WorkersKnowHolders;
 use super::expiry::expiry_of_deleted;
-use super::operations::{Purpose, Write};
-use super::record::{self, Position, Redo};
-use super::tap::TappedChange;
-use super::working_set::{EntryId, LoadFailure, Logged, LoggedStep, Version};
-use super::{Caller, Cores, Order, Phase, Transaction, TransactionId, Transactions, tap};
+use super::log::Log;
+use super::names::Names;
+use super::operations::{Operations, Purpose, Write};
+use super::record::{self, Redo};
+use super::release::Staged;
+use super::tap::{self, TappedChange};
+use super::working_set::WorkingSet;
+use super::{Cores, LogLimits, Order, TransactionId};
 use crate::op::{CommitError, OpError, Written};
 use crate::rare::Branch;
 
@@ -38,7 +39,7 @@ pub struct KeyChange {
 
 impl KeyChange {
     /// `before` is the version that the transaction was shown. This takes time in proportion to the
-    /// change, so callers do it outside the lock around [`Transactions`].
+    /// change, so callers do it outside the lock around [`super::Transactions`].
     pub fn new(key: Key, mut content: Content, before: Option<&Row>) -> Self {
         let edits = content.settle(before.map(|row| &row.content));
         let keeps_bytes = before.is_some_and(|before| {
@@ -75,175 +76,213 @@ impl KeyChange {
     }
 }
 
+/// The facts about a transaction on which its commit depends.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Author {
+    pub(super) id: TransactionId,
+    /// The time by which it has judged expiry.
+    pub(super) wall: Option<UnixMillis>,
+    /// Whether it has only one key, which the log does not name.
+    pub(super) is_independent: bool,
+    /// See [`super::caller::Caller::needs_ballots`].
+    pub(super) needs_ballots: bool,
+    /// Whether it is a squashed pipeline, whose commit never waits with its locks held. See [`super::Lock::optional`].
+    pub(super) is_squashed: bool,
+}
+
+/// The part of a commit that is checked and encoded.
+#[derive(Default)]
+pub(super) struct Prepared {
+    pub(super) staged: Vec<Staged>,
+    /// The changes for the archive, in the order in which they are first staged.
+    pub(super) tapped: Vec<TappedChange>,
+    pub(super) records: Vec<u8>,
+    /// The holders and parts that the records name, and the size of their contents in bytes.
+    pub(super) named_rows: Vec<Key>,
+    pub(super) weight: usize,
+    /// The paged versions whose roots the records name.
+    pub(super) roots: Vec<Arc<Row>>,
+}
+
 /// A commit that is being prepared.
+///
+/// Invariant: it enters the log or ends only when none of its puts is under way. So the log names only rows that are
+/// stored, and no put outlives the locks.
+#[derive(Default)]
 pub(super) struct Commit {
+    author: Author,
     rest: VecDeque<KeyChange>,
     /// Whether the commit's only change is put straight to its key, and not logged.
     is_direct: bool,
-    /// Whether this is the commit of a squashed pipeline, which never waits with its locks held. See
-    /// [`super::Lock::optional`].
-    is_squashed: bool,
     /// A guard that is dropped once no later commit can overtake this one. See [`Order::unplaced`].
     _unplaced: Option<Box<dyn Send>>,
-    staged: Vec<Staged>,
-    /// The changes for the archive, in the order in which they are first staged, and the number of those that have been.
-    tapped: Vec<TappedChange>,
+    prepared: Prepared,
+    /// The number of the changes for the archive that have been staged.
     tapped_staged: usize,
-    /// Records that name the parts stored so far, and the records that follow them.
+    /// Records that name the parts stored so far.
     parts: Vec<u8>,
-    records: Vec<u8>,
-    /// The holders and parts that the records name.
-    named_rows: Vec<Key>,
-    roots: Vec<Arc<Row>>,
-    weight: usize,
     puts: usize,
     /// The last put that succeeded, and the first error.
     written: Option<Written>,
     error: Option<CommitError>,
 }
 
+/// The next thing that the caller must do for a commit.
+pub(super) enum CommitAction {
+    /// Keep it until one of its puts ends, or until the next turn if it `is_sliced`.
+    Wait { is_sliced: bool },
+    /// Append it to the log, and then drop the commit.
+    Log(Author, Prepared),
+    /// End its transaction without the log, and delete these hidden rows.
+    End(Result<Written, CommitError>, Vec<Key>),
+}
+
 impl Commit {
     /// Call it before anything that the commit would have to wait for.
     fn check_may_wait(&self) -> Result<(), CommitError> {
-        if self.is_squashed { Err(CommitError::Again) } else { Ok(()) }
+        if self.author.is_squashed { Err(CommitError::Again) } else { Ok(()) }
+    }
+
+    pub(super) fn put_ended(&mut self, outcome: Result<Written, CommitError>) {
+        self.puts -= 1;
+        match outcome {
+            Ok(written) => self.written = Some(written),
+            Err(error @ CommitError::Failed(OpError::Uncertain)) => self.error = Some(error),
+            Err(error) => _ = self.error.get_or_insert(error),
+        }
+    }
+
+    /// Has a change staged again, now that its value has a root. There is no `row` after a failure.
+    pub(super) fn pages_written(&mut self, row: Option<Arc<Row>>) {
+        self.puts -= 1;
+        match row.map(Arc::unwrap_or_clone) {
+            Some(Row { key, content, .. }) => {
+                self.rest.push_front(KeyChange { key, content, edits: None, keeps_bytes: false })
+            }
+            None => _ = self.error.get_or_insert(OpError::NotTaken.into()),
+        }
+    }
+
+    fn next_action(&mut self) -> CommitAction {
+        if self.error.is_none() && !self.rest.is_empty() {
+            self.error = self.check_may_wait().err();
+        }
+        if self.puts > 0 || self.error.is_none() && !self.rest.is_empty() {
+            return CommitAction::Wait { is_sliced: self.puts == 0 };
+        }
+        let mut prepared = std::mem::take(&mut self.prepared);
+        let outcome = match (self.error.take(), self.is_direct) {
+            (None, false) => {
+                prepared.records.extend_from_slice(&self.parts);
+                return CommitAction::Log(self.author, prepared);
+            }
+            (None, true) => Ok(self.written.take().unwrap_or_default()),
+            // Whatever became of that put, the transaction is not in the log.
+            (Some(CommitError::Failed(OpError::Uncertain)), false) => Err(OpError::NotTaken.into()),
+            (Some(error), _) => Err(error),
+        };
+        CommitAction::End(outcome, prepared.named_rows)
     }
 }
 
-/// A change that is checked and encoded.
-struct Staged {
-    entry: EntryId,
-    row: Arc<Row>,
-    redo: Redo,
+/// Decides in which form each change of a commit is stored, and starts the puts that must precede its records.
+///
+/// Invariant: no two parts of this frontend have the same name.
+pub(super) struct Stager {
+    me: Incarnation,
+    names: Names,
+    limits: LogLimits,
+    operations: Operations,
+    last_part: u64,
+    holders: WorkersKnowHolders,
 }
 
-/// The locks of a transaction that has ended, and its changes, which enter the working set first.
-pub(super) struct Unlock {
-    id: TransactionId,
-    keys: SmallVec<[EntryId; 4]>,
-    staged: Vec<Staged>,
-    position: Position,
-}
-
-impl Transactions {
-    pub(super) fn commit(
-        &mut self,
-        cores: &mut impl Cores,
-        id: TransactionId,
-        mut changes: Vec<KeyChange>,
-        Order { is_announced, follows_write, unplaced }: Order,
-    ) {
-        let Some(transaction) = self.open.get(&id) else { return };
-        if !transaction.expired.is_empty() && !mutants::on(Mutant::ExpiryWithoutTombstone) {
-            // Without a tombstone, a frontend whose clock is behind would show the value again.
-            let changed: HashSet<Key> = changes.iter().map(|change| change.key.clone()).collect();
-            let expired = transaction.expired.iter().filter(|key| !changed.contains(*key));
-            changes.extend(expired.map(|key| KeyChange::new(key.clone(), Content::Tombstone, None)));
+impl Stager {
+    pub(super) fn new(me: Incarnation, names: Names, limits: LogLimits, operations: Operations) -> Self {
+        Self {
+            me,
+            names,
+            limits,
+            operations,
+            last_part: u64::MAX / 2,
+            holders: WorkersKnowHolders::default(),
         }
-        let Some(first) = changes.first() else { return self.end_unchanged(cores, id, is_announced) };
-        let tapped =
-            changes.iter().take_while(|_| self.tap.is_some()).filter(|change| tap::covers(&change.key));
+    }
+
+    pub(super) fn use_holders(&mut self, holders: WorkersKnowHolders) {
+        self.holders = holders;
+    }
+
+    /// Begins a commit of at least one change, and decides whether it goes through the log.
+    pub(super) fn begin(
+        &self,
+        cores: &mut impl Cores,
+        author: Author,
+        changes: Vec<KeyChange>,
+        Order { follows_write, unplaced, .. }: Order,
+        log: &Log,
+        has_tap: bool,
+    ) -> Commit {
+        let tapped = changes.iter().take_while(|_| has_tap).filter(|change| tap::covers(&change.key));
         let tapped: Vec<_> = tapped.map(|change| change.archived(self.limits.whole_collection_max)).collect();
-        let is_independent =
-            matches!(transaction.keys[..], [only] if self.entries[only].logged == Logged::No);
-        let is_large = first.edits.is_none() && first.content.data_len() > self.limits.inline_value_max;
-        let is_direct = is_independent
+        let is_large =
+            changes[0].edits.is_none() && changes[0].content.data_len() > self.limits.inline_value_max;
+        let is_direct = author.is_independent
             && !follows_write
             && (tapped.is_empty() || mutants::on(Mutant::WritePastArchive))
-            && (is_large || transaction.caller.needs_ballots() || !self.log.is_up(cores));
-        let commit = Commit {
-            staged: Vec::with_capacity(changes.len()),
-            records: Vec::with_capacity(RECORD_BYTES * changes.len().min(self.limits.slice_keys)),
-            rest: changes.into(),
-            tapped,
-            tapped_staged: 0,
-            is_direct,
-            is_squashed: transaction.optional.is_some(),
-            _unplaced: unplaced,
-            parts: Vec::new(),
-            named_rows: Vec::new(),
-            roots: Vec::new(),
-            weight: 0,
-            puts: 0,
-            written: None,
-            // Once it is in the log, a transaction can no longer be reported as not applied.
-            error: if is_direct { None } else { self.log.refusal(cores).map(Into::into) },
-        };
-        self.advance_commit(cores, id, commit);
+            && (is_large || author.needs_ballots || !log.is_up(cores));
+        let staged = Vec::with_capacity(changes.len());
+        let records = Vec::with_capacity(RECORD_BYTES * changes.len().min(self.limits.slice_keys));
+        let (prepared, rest) = (Prepared { staged, tapped, records, ..Prepared::default() }, changes.into());
+        // Once it is in the log, a transaction can no longer be reported as not applied.
+        let error = if is_direct { None } else { log.refusal(cores).map(Into::into) };
+        Commit { author, rest, is_direct, _unplaced: unplaced, prepared, error, ..Commit::default() }
     }
 
-    fn end_unchanged(&mut self, cores: &mut impl Cores, id: TransactionId, is_announced: bool) {
-        let Some(Transaction { keys, mut seen, caller, .. }) = self.open.remove(&id) else { return };
-        if is_announced && self.log.is_up(cores) {
-            seen.batch = self.append(&[], 0).batch;
-        }
-        self.await_read(cores, Waiting::read(caller, seen, self.deadline()));
-        self.unlock(Unlock { id, keys, staged: Vec::new(), position: Position::default() });
-    }
-
-    pub(super) fn continue_commit(&mut self, cores: &mut impl Cores, id: TransactionId) {
-        if let Some(transaction) = self.open.get_mut(&id)
-            && let Phase::Committing(commit) = std::mem::replace(&mut transaction.phase, Phase::Running)
-        {
-            self.advance_commit(cores, id, *commit);
-        }
-    }
-
-    /// Stages the next slice of changes, and ends the commit once nothing is left to wait for.
-    fn advance_commit(&mut self, cores: &mut impl Cores, id: TransactionId, mut commit: Commit) {
+    /// Stages the next slice of changes. `wall` counts only for a transaction without a time of its own.
+    pub(super) fn advance(
+        &mut self,
+        cores: &mut impl Cores,
+        entries: &mut WorkingSet,
+        commit: &mut Commit,
+        wall: UnixMillis,
+    ) -> CommitAction {
         for _ in 0..self.limits.slice_keys {
             if commit.error.is_some() || commit.puts >= PUTS_MAX {
                 break;
             }
             let Some(change) = commit.rest.pop_front() else { break };
-            commit.error = self.stage(cores, id, &mut commit, change).err();
+            commit.error =
+                self.stage(cores, entries, commit, change, commit.author.wall.unwrap_or(wall)).err();
         }
-        if commit.error.is_none() && !commit.rest.is_empty() {
-            commit.error = commit.check_may_wait().err();
-        }
-        if commit.puts > 0 || commit.error.is_none() && !commit.rest.is_empty() {
-            if commit.puts == 0 {
-                self.sliced.push(id);
-            }
-            if let Some(transaction) = self.open.get_mut(&id) {
-                transaction.phase = Phase::Committing(Box::new(commit));
-            }
-            return;
-        }
-        let outcome = match (commit.error.take(), commit.is_direct) {
-            (None, false) => return self.log_commit(id, commit),
-            (None, true) => Ok(commit.written.unwrap_or_default()),
-            // Whatever became of that put, the transaction is not in the log.
-            (Some(CommitError::Failed(OpError::Uncertain)), false) => Err(OpError::NotTaken.into()),
-            (Some(error), _) => Err(error),
-        };
-        commit.named_rows.into_iter().for_each(|name| self.delete(cores, name));
-        self.finish(cores, id, outcome);
+        commit.next_action()
     }
 
     /// Checks a change and decides how to log it.
     fn stage(
         &mut self,
         cores: &mut impl Cores,
-        id: TransactionId,
+        entries: &mut WorkingSet,
         commit: &mut Commit,
         change: KeyChange,
+        wall: UnixMillis,
     ) -> Result<(), CommitError> {
         let KeyChange { key, content, edits, .. } = change;
-        let is_tapped = commit.tapped.get(commit.tapped_staged).is_some_and(|next| next.key == key);
+        let is_tapped = commit.prepared.tapped.get(commit.tapped_staged).is_some_and(|next| next.key == key);
         commit.tapped_staged += usize::from(is_tapped);
         let edits = edits.filter(|edits| edits.len() <= EDITS_BYTES_MAX);
-        let at =
-            self.entries.find(&key).filter(|at| self.entries[*at].is_held_by(id)).ok_or(OpError::NotTaken)?;
-        let wall = self.open.get(&id).and_then(|transaction| transaction.wall).unwrap_or(self.wall);
+        let id = commit.author.id;
+        let at = entries
+            .find(&key)
+            .filter(|at| entries[*at].queue.holder() == Some(id))
+            .ok_or(OpError::NotTaken)?;
         let (content, edits) =
             if content.is_live(wall) { (content, edits) } else { (Content::Tombstone, None) };
-        let entry = &mut self.entries[at];
+        let entry = &mut entries[at];
         let (row, promise) = cores.with(entry.partition, |core| {
             core.tuning.check(&content)?;
             // More steps that cannot be applied would only fill the log.
-            if !core.has_quorum(entry.partition)
-                || matches!(entry.load_failure, Some(LoadFailure::NotApplied { .. }))
-            {
+            if !core.has_quorum(entry.partition) || entry.refuses_steps() {
                 return Err(core.no_quorum(entry.partition));
             }
             if let (Content::Tombstone, Some(before)) = (&content, entry.row())
@@ -257,15 +296,14 @@ impl Transactions {
         if commit.is_direct {
             commit.check_may_wait()?;
             Branch::DirectCommit.reached();
-            assert_eq!(entry.logged, Logged::No, "a replay would overwrite a direct put");
-            entry.version = Version::Unfenced;
-            self.put_for(cores, id, commit, key, Write::Put(content.clone()));
+            entry.begin_direct_put();
+            self.put_for(cores, commit, key, Write::Put(content.clone()));
             return Ok(());
         }
         // A minority may hold a higher version than the base, left over from an uncertain put. A put
         // in the present term outranks it, so that the edits never meet it.
         let base = entry.row().map(|base| (base.ballot, base.content.open().is_some()));
-        let is_sealed = matches!(entry.logged, Logged::Sealed { .. })
+        let is_sealed = entry.steps.named_in().is_some() && !entry.steps.is_recovered()
             || base.map(|(ballot, _)| ballot.promise()) == promise
             || mutants::on(Mutant::EditUnsealed);
         let whole_max =
@@ -280,8 +318,8 @@ impl Transactions {
                     commit.check_may_wait()?;
                     Branch::BaseSealed.reached();
                     let (ballot, is_open) = base.ok_or(OpError::NotTaken)?;
-                    entry.version = Version::Unread;
-                    self.put_for(cores, id, commit, key.clone(), Write::Seal { ballot, is_open });
+                    entry.begin_seal();
+                    self.put_for(cores, commit, key.clone(), Write::Seal { ballot, is_open });
                 }
                 Branch::EditLogged.reached();
                 Redo::Edit { edits, expires_at }
@@ -296,196 +334,118 @@ impl Transactions {
                 let Some(root) = content.as_root(&key) else {
                     commit.check_may_wait()?;
                     commit.puts += 1;
-                    self.write_pages(cores, row, Purpose::Pages(id));
+                    self.operations.write_pages(cores, row, Purpose::Pages(id));
                     return Ok(());
                 };
-                commit.roots.push(row.clone());
+                commit.prepared.roots.push(row.clone());
                 Redo::Put(root)
             }
             None => {
                 commit.check_may_wait()?;
                 let name = self.holder_for(cores, &key);
-                self.put_named_row(cores, id, commit, name.clone(), content.expiring(None));
+                self.put_named_row(cores, commit, name.clone(), content.expiring(None));
                 Redo::Apart { name, content: Some(content.clone()), expires_at }
             }
         };
-        redo.encode(&key, None, &mut commit.records);
+        redo.encode(&key, None, &mut commit.prepared.records);
         if is_tapped {
-            commit.tapped[commit.tapped_staged - 1].note_logged(&redo);
+            commit.prepared.tapped[commit.tapped_staged - 1].note_logged(&redo);
         }
-        if commit.records.len() > self.limits.batch_max {
+        if commit.prepared.records.len() > self.limits.batch_max {
             commit.check_may_wait()?;
-            let part = Content::string(std::mem::take(&mut commit.records), None);
-            let name = self.names.part(self.me, self.next_own_id());
+            let part = Content::string(std::mem::take(&mut commit.prepared.records), None);
+            let name = self.next_part();
             record::encode_part(&name, &mut commit.parts);
-            self.put_named_row(cores, id, commit, name, part);
+            self.put_named_row(cores, commit, name, part);
         }
         if !redo.replaces() && has_bytes && paged.is_none() && len <= self.limits.carried_whole_max {
             redo = Redo::Put(content.clone());
         }
-        commit.staged.push(Staged { entry: at, row, redo });
+        commit.prepared.staged.push(Staged { entry: at, row, redo });
         Ok(())
     }
 
-    /// Says whether all workers keep a body for its [`Holder`]. They are taken not to at the start.
-    pub fn use_holders(&mut self, workers_know_them: bool) {
-        self.workers_know_holders = workers_know_them;
+    fn next_part(&mut self) -> Key {
+        self.last_part += 1;
+        self.names.part(self.me, self.last_part)
     }
 
-    /// Returns the name of a new hidden row for a large value of `key`. Until all workers know holders, that is a row
-    /// beside the log which has the bytes itself, as a part does.
+    /// Returns the name of a new hidden row for a large value of `key`.
     fn holder_for(&mut self, cores: &mut impl Cores, key: &Key) -> Key {
-        if !self.workers_know_holders {
-            return self.names.part(self.me, self.next_own_id());
-        }
+        let WorkersKnowHolders(true) = self.holders else { return self.next_part() };
         Holder { owner: RowId::of(key), body: cores.with(key.partition(), |core| core.next_body_id()) }.key()
     }
 
     /// Stores a holder or a part, which the commit's batch is to name.
-    fn put_named_row(
-        &mut self,
-        cores: &mut impl Cores,
-        id: TransactionId,
-        commit: &mut Commit,
-        name: Key,
-        content: Content,
-    ) {
-        commit.weight += content.data_len();
-        commit.named_rows.push(name.clone());
-        self.put_for(cores, id, commit, name, Write::Put(content));
+    fn put_named_row(&self, cores: &mut impl Cores, commit: &mut Commit, name: Key, content: Content) {
+        commit.prepared.weight += content.data_len();
+        commit.prepared.named_rows.push(name.clone());
+        self.put_for(cores, commit, name, Write::Put(content));
     }
 
-    fn put_for(
-        &self,
-        cores: &mut impl Cores,
-        id: TransactionId,
-        commit: &mut Commit,
-        key: Key,
-        write: Write,
-    ) {
+    fn put_for(&self, cores: &mut impl Cores, commit: &mut Commit, key: Key, write: Write) {
         commit.puts += 1;
-        self.start(cores, key, write, Purpose::Commit(id));
+        self.operations.start(cores, key, write, Purpose::Commit(commit.author.id));
     }
+}
 
-    pub(super) fn commit_put_ended(
-        &mut self,
-        cores: &mut impl Cores,
-        id: TransactionId,
-        outcome: Result<Written, CommitError>,
-    ) {
-        let Some(Transaction { phase: Phase::Committing(commit), .. }) = self.open.get_mut(&id) else {
-            return;
-        };
-        commit.puts -= 1;
-        match outcome {
-            Ok(written) => commit.written = Some(written),
-            Err(error @ CommitError::Failed(OpError::Uncertain)) => commit.error = Some(error),
-            Err(error) => _ = commit.error.get_or_insert(error),
-        }
-        self.continue_commit(cores, id);
-    }
+#[cfg(test)]
+mod tests {
+    use super::super::lock_queue::Rank;
+    use super::super::record::Record;
+    use super::super::testing::{core, key, millis, pin_loaded};
+    use super::*;
 
-    /// Stages a change again, now that its value has a root.
-    pub(super) fn pages_written(&mut self, cores: &mut impl Cores, id: TransactionId, row: Option<Arc<Row>>) {
-        let Some(Transaction { phase: Phase::Committing(commit), .. }) = self.open.get_mut(&id) else {
-            return;
-        };
-        commit.puts -= 1;
-        match row.map(Arc::unwrap_or_clone) {
-            Some(Row { key, content, .. }) => {
-                commit.rest.push_front(KeyChange { key, content, edits: None, keeps_bytes: false })
-            }
-            None => _ = commit.error.get_or_insert(OpError::NotTaken.into()),
-        }
-        self.continue_commit(cores, id);
-    }
-
-    /// Adds the changes to the log and releases the locks. The next transactions may build on them
-    /// at once, because a batch counts only together with all before it.
-    fn log_commit(&mut self, id: TransactionId, commit: Commit) {
-        let Some(mut transaction) = self.open.remove(&id) else { return };
-        let Commit { staged, tapped, parts, mut records, named_rows, roots, weight, .. } = commit;
-        records.extend_from_slice(&parts);
-        self.make_room_in_tap(&tapped);
-        self.tap_changes(self.log.open_position(), tapped, transaction.wall);
-        let position = self.append(&records, weight + staged.len() * size_of::<Row>());
-        self.segment.hidden_keys.extend(named_rows);
-        if !mutants::on(Mutant::LoggedRootUnpinned) {
-            self.segment.roots.extend(roots);
-        }
-        if transaction.caller.needs_ballots() {
-            self.due.extend(transaction.keys.iter().copied());
-            (transaction.phase, transaction.deadline) = (Phase::Applying, self.deadline());
-            self.open.insert(id, transaction);
-            return self.unlock(Unlock { id, keys: SmallVec::new(), staged, position });
-        }
-        let Transaction { keys, expired, mut caller, .. } = transaction;
-        if let (Caller::Single(op), [Staged { row, .. }]) = (&mut caller, &staged[..]) {
-            op.version = Some((row.ballot, row.clock.clone()));
-        }
-        self.await_batch(Waiting::write(caller, position.batch, expired, self.deadline()));
-        self.unlock(Unlock { id, keys, staged, position });
-    }
-
-    /// Handles one slice of the changes or keys, and leaves the rest for the next turn.
-    pub(super) fn unlock(&mut self, mut unlock: Unlock) {
-        let Unlock { id, keys, staged, position } = &mut unlock;
-        for Staged { entry: at, row, redo } in
-            staged.drain(staged.len().saturating_sub(self.limits.slice_keys)..)
-        {
-            let entry = &mut self.entries[at];
-            let result = row.content.open().is_some().then(|| row.clone());
-            let counted = |row: &Arc<Row>| (row.content.data_type().is_some(), row.content.expires_at());
-            if entry.row().map(counted) != Some(counted(&row)) {
-                entry.recounted_in = Some(self.segment.number);
-            }
-            (entry.version, entry.changed_in) = (Version::Loaded(Some(row)), position.batch);
-            self.add_step(at, LoggedStep { redo, result, position: *position, segment: self.segment.number });
-        }
-        let kept =
-            if staged.is_empty() { keys.len().saturating_sub(self.limits.slice_keys) } else { keys.len() };
-        for at in keys.drain(kept..) {
-            let entry = &mut self.entries[at];
-            if entry.queue.pop_front_if(|(_, first)| first == id).is_some() {
-                entry.is_granted = false;
-                self.due.push_back(at);
-            } else if let Some(place) = entry.queue.iter().position(|(_, other)| other == id) {
-                entry.queue.remove(place);
+    /// Commits a string of this length while values above 8 bytes are large. Its puts end with `outcome`. Returns their
+    /// number and the commit's last action.
+    fn commit(author: Author, len: usize, outcome: Result<Written, CommitError>) -> (usize, CommitAction) {
+        let (core, mut entries) = (&mut core(), WorkingSet::default());
+        let at = pin_loaded(core, &mut entries, "k");
+        entries[at].queue.join(Rank::Ordinary, 0, |_, _| false);
+        entries[at].grant(millis(0));
+        let limits = LogLimits { inline_value_max: 8, ..LogLimits::default() };
+        let mut stager =
+            Stager::new(Incarnation(1), Names::UNSHARDED, limits, Operations::new(Arc::new(drop)));
+        let changes = vec![KeyChange::new(key("k"), Content::string(vec![0; len], None), None)];
+        let mut commit = stager.begin(core, author, changes, Order::default(), &Log::default(), false);
+        for puts in 0.. {
+            match stager.advance(core, &mut entries, &mut commit, UnixMillis(0)) {
+                CommitAction::Wait { .. } => commit.put_ended(outcome.clone()),
+                action => return (puts, action),
             }
         }
-        if !keys.is_empty() {
-            self.unlocking.push(unlock);
+        unreachable!()
+    }
+
+    #[test]
+    fn a_large_value_is_stored_ahead_of_the_record_that_names_it() {
+        for (len, expected) in [(8, 0), (9, 1)] {
+            let (puts, CommitAction::Log(_, prepared)) =
+                commit(Author::default(), len, Ok(Written::default()))
+            else {
+                panic!()
+            };
+            let [Record::Step { redo, .. }] = &record::decode(&prepared.records).unwrap().records[..] else {
+                panic!()
+            };
+            let is_apart = matches!(redo, Redo::Apart { name, .. } if prepared.named_rows.contains(name));
+            assert_eq!((puts, usize::from(is_apart)), (expected, expected));
         }
     }
 
-    /// The last durable batch whose steps have all reached their entries. Those of a large transaction
-    /// arrive slice by slice.
-    pub(super) fn complete_position(&self) -> Position {
-        let arriving = self.unlocking.iter().filter(|unlock| !unlock.staged.is_empty());
-        let ahead =
-            arriving.map(|Unlock { position, .. }| Position { batch: position.batch - 1, ..*position });
-        ahead.fold(self.log.durable_position(), Position::min)
-    }
-
-    /// Answers an operation whose logged change has got its real ballot.
-    pub(super) fn finish_applied(&mut self, cores: &mut impl Cores, id: TransactionId, at: EntryId) {
-        let entry = &self.entries[at];
-        let (ballot, clock) = entry.row().map(|row| (row.ballot, row.clock.clone())).unwrap_or_default();
-        self.finish(cores, id, Ok(Written { ballot, clock, ..self.log.written.clone() }));
-    }
-
-    /// Ends a transaction that does not wait for the log: frees its keys and tells its caller.
-    pub(super) fn finish(
-        &mut self,
-        cores: &mut impl Cores,
-        id: TransactionId,
-        outcome: Result<Written, CommitError>,
-    ) {
-        let Some(Transaction { keys, mut caller, expired, .. }) = self.open.remove(&id) else { return };
-        self.unlock(Unlock { id, keys, staged: Vec::new(), position: Position::default() });
-        if let Caller::Single(op) = &mut caller {
-            op.version = None;
+    #[test]
+    fn an_uncertain_put_makes_only_a_direct_commit_uncertain() {
+        for (is_independent, error, rows) in [(true, OpError::Uncertain, 0), (false, OpError::NotTaken, 1)] {
+            let (_, action) =
+                commit(Author { is_independent, ..Author::default() }, 9, Err(OpError::Uncertain.into()));
+            let CommitAction::End(outcome, named_rows) = action else { panic!() };
+            assert_eq!((outcome, named_rows.len()), (Err(error.into()), rows));
         }
-        caller.answer(cores, expired, outcome.as_ref().map(Some).map_err(Clone::clone));
+    }
+
+    #[test]
+    fn a_squashed_commit_is_refused_instead_of_waiting() {
+        let ended = commit(Author { is_squashed: true, ..Author::default() }, 9, Ok(Written::default()));
+        assert!(matches!(ended, (0, CommitAction::End(Err(CommitError::Again), _))));
     }
 }

@@ -3,12 +3,15 @@
 
 use std::sync::Arc;
 
+use hashbrown::HashSet;
 use smallvec::SmallVec;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, DataType, Key, Row, UnixMillis};
 
-use super::Transactions;
-use super::working_set::Entry;
+use super::clock::Clock;
+use super::entry::Entry;
+use super::{Cores, KeyChange};
+use crate::op::{Need, Versions};
 
 /// The times by which an observer without locks judges expiry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -26,9 +29,16 @@ impl ExpiryTimes {
     }
 }
 
-/// The expiries that a transaction has met among its keys.
+/// The time of one transaction, and the expiries that it has met among its keys. It decides which versions the
+/// transaction is shown.
+///
+/// Invariant: the time never changes once it is fixed, and one moment fits all that the transaction was shown.
 #[derive(Default)]
-pub(super) struct SeenExpiries {
+pub(super) struct ExpiryView {
+    /// The time by which the transaction judges expiry, fixed when it begins to run.
+    wall: Option<UnixMillis>,
+    /// Keys that it was shown as absent because they had expired.
+    expired: Vec<Key>,
     /// The live versions with an expiry that the transaction was shown. They are kept here because the
     /// working set drops a version during a direct put.
     rows: SmallVec<[Arc<Row>; 1]>,
@@ -39,16 +49,49 @@ pub(super) struct SeenExpiries {
     last_absent: Option<UnixMillis>,
 }
 
-impl SeenExpiries {
-    /// Notes a live version that expires at this time.
-    pub(super) fn add_live(&mut self, row: Arc<Row>, at: UnixMillis) {
-        self.first = Some(self.first.map_or(at, |first| first.min(at)));
-        self.rows.push(row);
+impl ExpiryView {
+    /// The transaction's time, if it has begun to run with locks.
+    pub(super) fn wall(&self) -> Option<UnixMillis> {
+        self.wall
     }
 
-    /// Notes an absent key, with the latest time at which it may have expired.
-    pub(super) fn add_absent(&mut self, expired_at: Option<UnixMillis>) {
-        self.last_absent = self.last_absent.max(expired_at);
+    /// Returns the live versions of further keys that the transaction holds, or `None` if it must begin again because
+    /// the expiries fit no single moment.
+    pub(super) fn show<'a>(
+        &mut self,
+        cores: &mut impl Cores,
+        entries: impl ExactSizeIterator<Item = &'a Entry>,
+        need: Need,
+        clock: &Clock,
+    ) -> Option<Versions> {
+        let (wall, mut would_revive_a_key) = (*self.wall.get_or_insert(clock.wall()), false);
+        let mut rows = Vec::with_capacity(entries.len());
+        for entry in entries {
+            let row = entry.row().filter(|_| need != Need::Nothing);
+            match row.and_then(|row| Some((row, row.content.expires_at()?))) {
+                Some((_, at)) if at.is_over(wall) => {
+                    cores.with(entry.partition, |core| core.expired.note(&entry.key, at));
+                    self.expired.push(entry.key.clone());
+                }
+                Some((row, at)) => {
+                    would_revive_a_key |= at.is_over(clock.observed_until());
+                    self.first = Some(self.first.map_or(at, |first| first.min(at)));
+                    self.rows.push(row.clone());
+                }
+                // Time stands still for the transaction, but not for those who delete expired keys.
+                None if wall < clock.wall() && row.is_none_or(|row| row.content == Content::Tombstone) => {
+                    let expired_at = cores.with(entry.partition, |core| core.expired.latest(&entry.key));
+                    self.last_absent = self.last_absent.max(expired_at);
+                }
+                None => {}
+            }
+            rows.push(row.filter(|row| row.content.is_live(wall)).cloned());
+        }
+        // The transaction has seen one key alive, and another one gone that expired no earlier than the first.
+        let is_contradictory = self.has_outlived_a_key(clock.wall())
+            && self.first <= self.last_absent
+            && !mutants::on(Mutant::LaterExpiryUnnoticed);
+        (!would_revive_a_key && !is_contradictory).then_some(Versions { now: wall, rows })
     }
 
     /// Whether one of the versions that the transaction has seen alive has expired by `now`.
@@ -56,12 +99,25 @@ impl SeenExpiries {
         self.first.is_some_and(|at| at.is_over(now))
     }
 
-    /// Whether no single moment fits the transaction's view: it has seen one key alive, and another one gone
-    /// that expired no earlier than the first.
-    pub(super) fn are_contradictory(&self, now: UnixMillis) -> bool {
-        self.has_outlived_a_key(now)
-            && self.first <= self.last_absent
-            && !mutants::on(Mutant::LaterExpiryUnnoticed)
+    /// The versions that the transaction was shown alive, and that have expired by `now`.
+    pub(super) fn outlived(&self, now: UnixMillis) -> impl Iterator<Item = &Arc<Row>> {
+        let has_any = self.has_outlived_a_key(now) && !mutants::on(Mutant::ListingSkipsHeld);
+        self.rows.iter().take_while(move |_| has_any).filter(move |row| row.content.is_expired(now))
+    }
+
+    /// Adds the deletion of each key that was shown as expired, and is not among the `changes`. Without a tombstone, a
+    /// frontend whose clock is behind would show the value again.
+    pub(super) fn add_tombstones(&self, changes: &mut Vec<KeyChange>) {
+        if !self.expired.is_empty() && !mutants::on(Mutant::ExpiryWithoutTombstone) {
+            let changed: HashSet<Key> = changes.iter().map(|change| change.key.clone()).collect();
+            let expired = self.expired.iter().filter(|key| !changed.contains(*key));
+            changes.extend(expired.map(|key| KeyChange::new(key.clone(), Content::Tombstone, None)));
+        }
+    }
+
+    /// Returns the keys that were shown as absent because they had expired.
+    pub(super) fn into_expired(self) -> Vec<Key> {
+        self.expired
     }
 }
 
@@ -72,61 +128,35 @@ pub(super) fn expiry_of_deleted(content: &Content, now: UnixMillis) -> Option<Un
     content.expires_at().filter(|at| at.is_over(now)).or(is_hash.then_some(now))
 }
 
-impl Transactions {
-    /// Returns the times by which an observer without locks, such as a listing, judges expiry. From here on,
-    /// no transaction is given a key that has expired by that moment, so only the keys that are held already
-    /// can still be renewed.
-    pub fn observe_expiry(&mut self) -> ExpiryTimes {
-        self.observed_at = self.wall;
-        let now = self.time_of_day;
-        // A follower's keys are renewed only by its source.
-        let is_suspended = self.wall != now;
-        let times = self.open.values().filter_map(|transaction| transaction.wall).filter(|_| !is_suspended);
-        ExpiryTimes { now, horizon: times.fold(now, UnixMillis::min) }
+#[cfg(test)]
+mod tests {
+    use super::super::testing::{clock_at, core, key, loaded, row};
+    use super::*;
+
+    /// Shows a key that expires at the time 100. Returns whether it is alive, unless the transaction must begin again.
+    fn show(view: &mut ExpiryView, name: &'static str, clock: &Clock) -> Option<bool> {
+        let core = &mut core();
+        let entry = loaded(core, name, Some(row(name, Some(UnixMillis(100)))));
+        view.show(core, [&entry].into_iter(), Need::Whole, clock).map(|versions| versions.rows[0].is_some())
     }
 
-    /// The versions that have expired since a running transaction was shown them, in no particular order.
-    pub fn held_past_expiry(&self) -> impl Iterator<Item = &Arc<Row>> {
-        let seen = self.open.values().map(|transaction| &transaction.expiries);
-        seen.filter(|seen| seen.has_outlived_a_key(self.wall) && !mutants::on(Mutant::ListingSkipsHeld))
-            .flat_map(|seen| &seen.rows)
-            .filter(|row| row.content.is_expired(self.wall))
+    #[test]
+    fn time_stands_still_until_an_observer_has_seen_a_key_expired() {
+        let (mut view, mut later) = (ExpiryView::default(), clock_at(200));
+        assert_eq!([show(&mut view, "a", &clock_at(50)), show(&mut view, "b", &later)], [Some(true); 2]);
+        assert_eq!([100, 101].map(|now| view.outlived(UnixMillis(now)).count()), [0, 2]);
+        later.observe(view.wall());
+        assert_eq!(show(&mut view, "c", &later), None);
     }
 
-    /// The time of the running transaction that holds this key, if there is one.
-    pub fn holder_time(&self, key: &Key) -> Option<UnixMillis> {
-        self.time_of_holder(&self.entries[self.entries.find(key)?])
-    }
-
-    /// Whether a field of the entry's hash has expired, and is still alive for the transaction that holds it.
-    pub(super) fn has_renewable_field(&self, entry: &Entry) -> bool {
-        let held = entry.row().zip(self.time_of_holder(entry));
-        held.is_some_and(|(row, since)| row.content.may_lose_fields(since, self.wall))
-            && !mutants::on(Mutant::ReadPastFieldRenewal)
-    }
-
-    fn time_of_holder(&self, entry: &Entry) -> Option<UnixMillis> {
-        self.open.get(&entry.first_in_queue().filter(|_| entry.is_granted)?)?.wall
-    }
-
-    /// The latest time by which an observer without locks may have treated keys as expired. No transaction
-    /// may be shown such a key alive.
-    pub(super) fn observed_until(&self) -> UnixMillis {
-        // The clock may have gone back, or expiry may have been suspended.
-        if mutants::on(Mutant::RevivedAfterListing) { UnixMillis(0) } else { self.observed_at.min(self.wall) }
-    }
-
-    /// Returns a pinned key's live version for [`super::Event::Peek`], or `None` unless that version is in
-    /// memory and durable. The key's holder may yet renew it, so that transaction's time decides whether it
-    /// has expired.
-    pub(super) fn peek(&mut self, key: &Key) -> Option<Option<Arc<Row>>> {
-        let entry = &self.entries[self.entries.find(key)?];
-        let is_durable = entry.changed_in <= self.log.durable;
-        let version = entry.loaded().cloned().filter(|_| is_durable && self.unlocking.is_empty())?;
-        let now = self.time_of_holder(entry).unwrap_or(self.wall);
-        if version.as_ref().is_some_and(|row| row.content.is_expired(now)) {
-            self.observed_at = self.wall;
-        }
-        Some(version.filter(|row| row.content.is_live(now)))
+    #[test]
+    fn an_expired_key_gets_a_tombstone_unless_it_is_changed() {
+        let mut view = ExpiryView::default();
+        assert_eq!(["a", "b"].map(|name| show(&mut view, name, &clock_at(200))), [Some(false); 2]);
+        let mut changes = vec![KeyChange::new(key("a"), Content::string("new", None), None)];
+        view.add_tombstones(&mut changes);
+        let changes: Vec<_> =
+            changes.into_iter().map(|it| (it.key, it.content == Content::Tombstone)).collect();
+        assert_eq!(changes, [(key("a"), false), (key("b"), true)]);
     }
 }

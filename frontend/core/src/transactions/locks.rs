@@ -1,4 +1,4 @@
-//! Locking and loading the keys of a transaction.
+//! Locking the keys of a transaction.
 //!
 //! All queues agree on the order of any two waiting transactions ([`Rank`]), so there are no
 //! deadlocks. A lock is held while its transaction computes, and never while the log is written.
@@ -6,241 +6,254 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use hashbrown::HashMap;
 use smallvec::SmallVec;
-use tercet_common::{Content, Key, Row, UnixMillis};
+use tercet_common::{Key, Row, UnixMillis};
 
 use super::answers::Seen;
-use super::expiry::SeenExpiries;
-use super::operations::{Purpose, Write};
-use super::working_set::{Entry, EntryId, LoadFailure, Logged, Rank, Version};
-use super::{Caller, Cores, KeyChange, Lock, Order, Phase, Transaction, TransactionId, Transactions};
+use super::barriers::Barriers;
+use super::caller::Caller;
+use super::clock::Clock;
+use super::commit::{Author, Commit};
+use super::entry::Entry;
+use super::expiry::ExpiryView;
+use super::lock_queue::Rank;
+use super::working_set::{EntryId, WorkingSet};
+use super::{Committed, Cores, KeyChange, Lock, TransactionId};
 use crate::key_queue::{Item, Queued};
-use crate::op::{Busy, Change, CommitError, Need, OpError, Versions};
+use crate::op::{Busy, CommitError, Need, OpError};
 use crate::rare::Branch;
 
-/// The number of keys from which on a read prefetches their cache entries, so that the CPU cache misses of
-/// the lookups overlap.
-const PREFETCHED_KEYS_MIN: usize = 4;
+/// The keys that a transaction holds or waits for.
+pub(super) type LockedKeys = SmallVec<[EntryId; 4]>;
 
-/// Whether a loaded version gives a transaction all that it needs. That is so unless it needs the whole
-/// value, and the bytes of a live large value are missing.
-pub(super) fn suffices(row: Option<&Arc<Row>>, need: Need, wall: UnixMillis) -> bool {
-    need != Need::Whole || row.is_none_or(|row| row.content.body().is_none() || row.content.is_expired(wall))
+/// A transaction that has not released its locks yet.
+pub(super) struct Transaction {
+    keys: LockedKeys,
+    /// See [`Lock::optional`]. Empty once it has begun to run.
+    optional: Option<Vec<Key>>,
+    need: Need,
+    /// The size of the values that were read from the workers for it, in bytes.
+    loaded_bytes: usize,
+    view: ExpiryView,
+    seen: Seen,
+    deadline: Duration,
+    phase: Phase,
+    caller: Caller,
 }
 
-impl Entry {
-    /// Loads the key's version from the owner cache, if its partition is owned and no operation on the key is
-    /// under way. The entry must have no steps.
-    pub(super) fn load_from_cache(&mut self, cores: &mut impl Cores, need: Need) {
-        cores.with(self.partition, |core| {
-            if core.is_settled(&self.key) {
-                // This is as good as a load that succeeds, even if an earlier one has failed.
-                self.load_failure = None;
-                let cached =
-                    if need == Need::Nothing { None } else { core.peek(&self.key, need == Need::Whole) };
-                self.version = cached.map_or(Version::Unread, Version::Loaded);
-            }
-        });
-    }
-
-    pub(super) fn satisfies(&self, need: Need, wall: UnixMillis) -> bool {
-        match &self.version {
-            Version::Unfenced => false,
-            Version::Unread => need == Need::Nothing,
-            Version::Loaded(row) => suffices(row.as_ref(), need, wall),
-        }
-    }
-}
-
-impl Caller {
-    /// Whether the caller is a write of one key that relies on stored ballots. See
-    /// [`crate::op::Update::needs_ballots`].
-    pub(super) fn needs_ballots(&self) -> bool {
-        matches!(self, Self::Single(op) if matches!(&op.item, Item::Write { update, .. } if update.needs_ballots()))
-    }
+enum Phase {
+    /// Holds the keys before index `from`, waits for `missing` of the others, and has yet to queue
+    /// at the `rest`.
+    Locking { from: usize, missing: usize, rest: std::vec::IntoIter<Key>, rank: Rank },
+    /// The transaction holds its locks, and the caller computes its changes.
+    Running,
+    /// Waits for the puts that have to precede its entry in the log, or that take its place.
+    Committing(Box<Commit>),
+    /// Is in the log, and keeps its key until a put has given the version a real ballot.
+    Applying,
 }
 
 impl Transaction {
     fn new(need: Need, deadline: Duration, phase: Phase, caller: Caller) -> Self {
-        let (keys, expired, seen) = (SmallVec::new(), Vec::new(), Seen::default());
-        Self {
-            keys,
-            optional: None,
-            need,
-            loaded_bytes: 0,
-            wall: None,
-            expired,
-            expiries: SeenExpiries::default(),
-            seen,
-            deadline,
-            phase,
-            caller,
-        }
-    }
-
-    fn is_extending(&self) -> bool {
-        matches!(self.phase, Phase::Locking { rank: Rank::Extending, .. })
+        let (keys, view, seen) = Default::default();
+        Self { keys, optional: None, need, loaded_bytes: 0, view, seen, deadline, phase, caller }
     }
 }
 
-impl Transactions {
-    pub(super) fn begin(&mut self, cores: &mut impl Cores, lock: Lock, deadline: Duration) {
-        if self.is_paused(&lock.keys) {
-            return self.barriers.paused.push_back((deadline, lock));
-        }
-        let Lock { id, keys, optional, need, granted } = lock;
-        let rank = if keys.len() > self.limits.slice_keys { Rank::Large(id) } else { Rank::Ordinary };
-        let phase = Phase::Locking { from: 0, missing: 0, rest: keys.into_iter(), rank };
-        let transaction = Transaction::new(need, deadline, phase, Caller::Lock(granted));
-        self.open_and_queue(cores, id, Transaction { optional, ..transaction });
+/// The remains of a transaction that has ended. Its keys have yet to be released, and its caller to be answered.
+pub(super) struct Ended {
+    pub(super) keys: LockedKeys,
+    pub(super) caller: Caller,
+    pub(super) seen: Seen,
+    /// The keys that it was shown as absent because they had expired.
+    pub(super) expired: Vec<Key>,
+}
+
+/// The next thing that the caller must do for a key. See [`Locks::grant`].
+#[derive(PartialEq, Eq, Debug)]
+pub(super) enum KeyAction {
+    /// Apply the key's steps.
+    Apply,
+    /// Read the key.
+    Load { whole: bool },
+    /// Unpin the key if nothing else needs it, since no transaction does.
+    Unpin,
+    /// Call [`Locks::run`] for this transaction, which has got the last key that it was waiting for.
+    Run(TransactionId),
+    /// End this transaction, whose logged change has got its real ballot.
+    Applied(TransactionId),
+    /// End this transaction with an error.
+    Fail(TransactionId, OpError),
+}
+
+/// The next thing that the caller must do for a transaction. See [`Locks::run`].
+pub(super) enum RunAction {
+    /// Call [`Locks::lock_optional`] with those of these keys that a transaction with `others` keys may take.
+    LockOptional { keys: Vec<Key>, others: usize },
+    /// Commit the change, if any, that an operation on one key has made.
+    Commit(Vec<KeyChange>),
+    /// End it with [`CommitError::Again`].
+    Restart,
+}
+
+/// The open transactions. It decides where each stands in the queues of its keys, when it runs, and when it has
+/// waited too long.
+///
+/// ```text
+/// locking ◀─▶ running ─▶ committing ─▶ applying
+/// ```
+///
+/// Invariant: a transaction is once in the queue of each of its keys. It holds all of them, except for as many as it
+/// counts as missing while it is locking.
+#[derive(Default)]
+pub(super) struct Locks {
+    open: HashMap<TransactionId, Transaction>,
+    /// Large transactions that go on with their next slice of keys in the next turn.
+    sliced: Vec<TransactionId>,
+    /// The number of operations on one key that have become transactions.
+    singles: u64,
+    slice_keys: usize,
+    /// See [`crate::Tuning::quorum_grace`].
+    quorum_grace: Duration,
+}
+
+impl Locks {
+    pub(super) fn new(slice_keys: usize, quorum_grace: Duration) -> Self {
+        Self { slice_keys, quorum_grace, ..Self::default() }
     }
 
-    pub(super) fn begin_read(&mut self, cores: &mut impl Cores, lock: Lock) {
-        if !self.is_admitting() || self.is_paused(&lock.keys) || lock.keys.len() > self.limits.slice_keys {
-            return self.admit(cores, lock);
-        }
-        let mut seen = Seen::default();
-        let rows = cores.at_one_moment(|cores| {
-            if lock.keys.len() >= PREFETCHED_KEYS_MIN {
-                cores.each_of(&lock.keys, |core| core.prefetch(&lock.keys));
-            }
-            let rows = lock.keys.iter().map(|key| self.committed_version(cores, key, lock.need, &mut seen));
-            let mut rows = rows.collect::<Option<_>>()?;
-            if let Some(optional) = &lock.optional {
-                self.read_optional(cores, (optional, lock.need), &mut rows, &mut seen);
-            }
-            Some(rows)
-        });
-        let Some(rows) = rows else { return self.admit(cores, lock) };
-        let transaction = Transaction::new(lock.need, self.deadline(), Phase::Running, Caller::Nobody);
-        self.open.insert(lock.id, Transaction { seen, ..transaction });
-        (lock.granted)(Ok(Versions { now: self.wall, rows }));
+    pub(super) fn len(&self) -> usize {
+        self.open.len()
     }
 
-    /// Returns a key's live version for a read without locks, and adds it to `seen`. The outer `None` means
-    /// that the read needs locks after all, because the key is not in memory, has expired, or has a write on
-    /// its way.
-    pub(super) fn committed_version(
+    pub(super) fn has_sliced(&self) -> bool {
+        !self.sliced.is_empty()
+    }
+
+    /// Returns the transactions for which [`Self::take_locking`] or [`Self::resume_commit`] is due.
+    pub(super) fn take_sliced(&mut self) -> Vec<TransactionId> {
+        std::mem::take(&mut self.sliced)
+    }
+
+    /// Returns a new transaction, to be passed to [`Self::queue`].
+    pub(super) fn begin(
         &self,
-        cores: &mut impl Cores,
-        key: &Key,
-        need: Need,
-        seen: &mut Seen,
-    ) -> Option<Option<Arc<Row>>> {
-        let partition = key.partition();
-        let (row, changed_in) = match self.entries.find(key).map(|id| &self.entries[id]) {
-            None => {
-                let cached = cores.with(partition, |core| {
-                    core.is_settled(key).then(|| core.peek(key, need == Need::Whole))
-                });
-                (cached??, 0)
-            }
-            Some(entry) => {
-                let is_running =
-                    |id| matches!(self.open.get(id), Some(Transaction { phase: Phase::Running, .. }));
-                let is_current = entry.queue.iter().all(|(_, id)| is_running(id))
-                    && !cores.with(partition, |core| core.has_parked(key))
-                    && !self.has_renewable_field(entry);
-                (entry.loaded().filter(|_| is_current)?.clone(), entry.changed_in)
-            }
+        Lock { id, keys, optional, need, granted }: Lock,
+        deadline: Duration,
+    ) -> Transaction {
+        let rank = if keys.len() > self.slice_keys { Rank::Large(id) } else { Rank::Ordinary };
+        let phase = Phase::Locking { from: 0, missing: 0, rest: keys.into_iter(), rank };
+        Transaction { optional, ..Transaction::new(need, deadline, phase, Caller::Lock(granted)) }
+    }
+
+    /// Adds a running transaction that has read its keys without locks.
+    pub(super) fn add_read(&mut self, id: TransactionId, need: Need, seen: Seen, deadline: Duration) {
+        self.open.insert(
+            id,
+            Transaction { seen, ..Transaction::new(need, deadline, Phase::Running, Caller::Nobody) },
+        );
+    }
+
+    /// Takes out a running transaction that needs further keys, to be passed to [`Self::queue`]. It goes ahead of all
+    /// transactions that have not begun to run. It never waits for one that is waiting for more keys itself, so waits
+    /// cannot form a circle.
+    pub(super) fn extend(&mut self, lock: Lock, deadline: Duration) -> Option<Transaction> {
+        let Some(transaction) = self.open.remove(&lock.id) else {
+            (lock.granted)(Err(CommitError::Again));
+            return None;
         };
-        // An expired key needs its tombstone first.
-        let is_expired = row.as_ref().is_some_and(|row| row.content.is_expired(self.wall));
-        (!is_expired && suffices(row.as_ref(), need, self.wall)).then(|| {
-            seen.add(partition, changed_in);
-            row.filter(|row| row.content.is_live(self.wall))
+        let (from, rest) = (transaction.keys.len(), lock.keys.into_iter());
+        let phase = Phase::Locking { from, missing: 0, rest, rank: Rank::Extending };
+        Some(Transaction {
+            phase,
+            need: lock.need,
+            deadline,
+            caller: Caller::Lock(lock.granted),
+            ..transaction
         })
     }
 
-    /// Locks further keys for a running transaction, which goes ahead of all transactions that have not begun
-    /// to run. It never waits for one that is waiting for more keys itself, so waits cannot form a circle.
-    pub(super) fn extend(&mut self, cores: &mut impl Cores, Lock { id, keys, need, granted, .. }: Lock) {
-        let deadline = self.deadline();
-        let Some(transaction) = self.open.get_mut(&id) else { return granted(Err(CommitError::Again)) };
-        let (from, rest) = (transaction.keys.len(), keys.into_iter());
-        transaction.phase = Phase::Locking { from, missing: 0, rest, rank: Rank::Extending };
-        (transaction.need, transaction.deadline, transaction.caller) =
-            (need, deadline, Caller::Lock(granted));
-        self.join_queues(cores, id);
+    /// Takes out a transaction that is locking, to be passed to [`Self::queue`].
+    pub(super) fn take_locking(&mut self, id: TransactionId) -> Option<Transaction> {
+        matches!(self.phase(id)?, Phase::Locking { .. }).then(|| self.open.remove(&id))?
     }
 
-    fn has_extending(&self, entry: EntryId) -> bool {
-        let ahead = self.entries[entry].queue.iter().enumerate();
-        let mut ahead = ahead.take_while(|(place, (rank, _))| *place == 0 || *rank <= Rank::Extending);
-        ahead.any(|(_, (_, id))| self.open.get(id).is_some_and(Transaction::is_extending))
+    fn phase(&self, id: TransactionId) -> Option<&Phase> {
+        self.open.get(&id).map(|transaction| &transaction.phase)
     }
 
-    /// Queues a transaction at its next slice of keys.
-    pub(super) fn join_queues(&mut self, cores: &mut impl Cores, id: TransactionId) {
-        if let Some(transaction) = self.open.remove(&id) {
-            self.open_and_queue(cores, id, transaction);
-        }
-    }
-
-    /// Adds a transaction to the open ones, and queues it at its next slice of keys. If waiting for them
-    /// could deadlock, the transaction ends with [`CommitError::Again`] instead.
-    fn open_and_queue(&mut self, cores: &mut impl Cores, id: TransactionId, mut transaction: Transaction) {
+    /// Adds a transaction to the open ones, and queues it at its next slice of keys. Returns whether it must begin
+    /// again, because waiting for them could deadlock.
+    pub(super) fn queue(
+        &mut self,
+        cores: &mut impl Cores,
+        entries: &mut WorkingSet,
+        barriers: &Barriers,
+        (id, mut transaction): (TransactionId, Transaction),
+        now: Duration,
+    ) -> bool {
         let mut must_restart = false;
         if let Phase::Locking { missing, rest, rank, .. } = &mut transaction.phase {
-            for key in rest.take(self.limits.slice_keys) {
-                let entry = match self.entries.find(&key) {
-                    Some(entry) => {
-                        must_restart |= *rank == Rank::Extending && self.has_extending(entry);
-                        self.adopt_parked(cores, entry);
-                        entry
+            for key in rest.take(self.slice_keys) {
+                let at = match entries.find(&key) {
+                    Some(at) => {
+                        must_restart |= *rank == Rank::Extending && self.has_extending(&entries[at]);
+                        self.adopt_parked(cores, entries, at);
+                        at
                     }
                     // The flush may have begun, and does not wait for this transaction.
-                    None if self.entries.flushable == 0 && self.is_paused([&key]) => {
+                    None if !entries.has_flushable() && barriers.is_paused([&key]) => {
                         must_restart = true;
                         break;
                     }
-                    None => self.entries.pin(cores, key, self.now),
+                    None => entries.pin(cores, key, now),
                 };
-                self.join_queue(entry, *rank, id);
-                transaction.keys.push(entry);
+                self.join(entries.wake(at), *rank, id);
+                transaction.keys.push(at);
                 *missing += 1;
             }
         }
         self.open.insert(id, transaction);
-        if must_restart {
-            Branch::DeadlockAvoided.reached();
-            self.finish(cores, id, Err(CommitError::Again))
-        } else {
-            self.run_if_ready(cores, id)
-        }
+        Branch::DeadlockAvoided.reached_if(must_restart);
+        must_restart
     }
 
-    fn join_queue(&mut self, entry: EntryId, rank: Rank, id: TransactionId) {
-        self.due.push_back(entry);
-        let entry = &mut self.entries[entry];
-        let mut place = entry.queue.len();
-        if rank != Rank::Ordinary
-            && let Some(&(first_rank, first)) = entry.queue.front()
-        {
-            // All but the first are sorted.
-            place = entry.queue.partition_point(|(other, id)| *other <= rank || *id == first);
+    fn has_extending(&self, entry: &Entry) -> bool {
+        let mut ahead = entry.queue.ahead_of(Rank::Extending);
+        ahead.any(|id| matches!(self.phase(id), Some(Phase::Locking { rank: Rank::Extending, .. })))
+    }
+
+    fn join(&mut self, entry: &mut Entry, rank: Rank, id: TransactionId) {
+        entry.queue.join(rank, id, |first, is_holder| match self.open.get_mut(&first) {
             // A transaction that has not begun to run gives the key back.
-            if first_rank > rank
-                && let Some(Transaction { phase: Phase::Locking { missing, .. }, wall: None, .. }) =
-                    self.open.get_mut(&first)
+            Some(Transaction { phase: Phase::Locking { missing, .. }, view, .. })
+                if view.wall().is_none() =>
             {
                 Branch::LockGivenBack.reached();
-                *missing += usize::from(std::mem::take(&mut entry.is_granted));
-                place = 0;
+                *missing += usize::from(is_holder);
+                true
             }
-        }
-        entry.queue.insert(place, (rank, id));
+            _ => false,
+        });
     }
 
     /// Queues the operations that are parked at a key, each as a transaction.
-    pub(super) fn adopt_parked(&mut self, cores: &mut impl Cores, entry: EntryId) {
-        let Entry { key, partition, .. } = &self.entries[entry];
+    pub(super) fn adopt_parked(&mut self, cores: &mut impl Cores, entries: &mut WorkingSet, at: EntryId) {
+        let Entry { key, partition, .. } = &entries[at];
         for op in cores.with(*partition, |core| core.take_parked(key)) {
-            self.begin_single(cores, entry, op);
+            self.begin_single(cores, entries, at, op);
         }
     }
 
-    pub(super) fn begin_single(&mut self, cores: &mut impl Cores, entry: EntryId, op: Queued) {
+    /// Queues an operation at its key, as a transaction.
+    pub(super) fn begin_single(
+        &mut self,
+        cores: &mut impl Cores,
+        entries: &mut WorkingSet,
+        at: EntryId,
+        op: Queued,
+    ) {
         let need = match &op.item {
             Item::Write { blind: true, .. } => Need::Nothing,
             Item::Write { update, .. } if update.looks_at_bytes() => Need::Whole,
@@ -252,247 +265,353 @@ impl Transactions {
                     .with(op.key.partition(), |core| core.finish_op(op, Err(OpError::Busy(Busy::Key))));
             }
         };
-        let (id, deadline, caller) = (self.next_own_id(), op.deadline, Caller::Single(Box::new(op)));
+        self.singles += 1;
+        let (id, deadline, caller) = (u64::MAX / 2 + self.singles, op.deadline, Caller::Single(Box::new(op)));
         let rank = if caller.needs_ballots() { Rank::Ordinary } else { Rank::Single };
         let phase = Phase::Locking { from: 0, missing: 1, rest: Default::default(), rank };
         let mut transaction = Transaction::new(need, deadline, phase, caller);
-        transaction.keys.push(entry);
+        transaction.keys.push(at);
         self.open.insert(id, transaction);
-        self.join_queue(entry, rank, id);
+        self.join(entries.wake(at), rank, id);
     }
 
-    /// Gives the key to the first transaction in its queue, loading it if need be. Unpins a key
-    /// that is no longer needed.
-    pub(super) fn grant(&mut self, cores: &mut impl Cores, at: EntryId) {
-        let entry = &self.entries[at];
-        let Some(id) = entry.first_in_queue() else {
-            if entry.is_recovered() {
-                self.work_on(cores, at);
-            } else if entry.logged == Logged::No && !entry.is_working && !self.keeps_parked(cores, entry) {
-                self.entries.unpin(cores, at);
-            }
-            return;
+    /// Gives a key to the first transaction in its queue, or says what has to happen first.
+    pub(super) fn grant(
+        &mut self,
+        cores: &mut impl Cores,
+        entry: &mut Entry,
+        clock: &Clock,
+    ) -> Option<KeyAction> {
+        let Some(id) = entry.queue.first() else {
+            return Some(if entry.steps.is_recovered() { KeyAction::Apply } else { KeyAction::Unpin });
         };
-        let Some(transaction) = self.open.get(&id) else { return };
-        match transaction.phase {
-            Phase::Locking { .. } if !entry.is_granted => {}
-            Phase::Applying if entry.steps.is_empty() => return self.finish_applied(cores, id, at),
-            Phase::Applying => return self.work_on(cores, at),
-            _ => return,
-        }
-        let (need, wall) = (transaction.need, transaction.wall.unwrap_or(self.wall));
-        let needs_register = transaction.caller.needs_ballots() || !entry.satisfies(need, wall);
+        let Transaction { phase, need, view, caller, keys, .. } = self.open.get_mut(&id)?;
+        let missing = match phase {
+            Phase::Locking { missing, .. } if entry.queue.holder().is_none() => missing,
+            Phase::Applying if entry.steps.is_empty() => return Some(KeyAction::Applied(id)),
+            Phase::Applying => return Some(KeyAction::Apply),
+            _ => return None,
+        };
+        let (need, wall) = (*need, view.wall().unwrap_or(clock.wall()));
+        let needs_register = caller.needs_ballots() || !entry.satisfies(need, wall);
         // Waiting in vain for a quorum would hold up every command that needs the transaction's other keys.
-        if transaction.keys.len() > 1
+        if keys.len() > 1
             && needs_register
-            && self.now >= self.tuning.quorum_grace
+            && clock.now() >= self.quorum_grace
             && let Some(error) = cores.with(entry.partition, |core| {
                 (!core.has_quorum(entry.partition)).then(|| core.no_quorum(entry.partition))
             })
         {
-            return self.finish(cores, id, Err(error.into()));
+            return Some(KeyAction::Fail(id, error));
         }
-        if entry.is_recovered() || needs_register && !entry.steps.is_empty() {
-            return self.work_on(cores, at);
+        if entry.steps.is_recovered() || needs_register && !entry.steps.is_empty() {
+            return Some(KeyAction::Apply);
         }
-        if !self.load(cores, at, need, wall) {
-            return;
+        if needs_register && entry.load(cores, need, wall) {
+            return Some(KeyAction::Load { whole: need == Need::Whole });
         }
-        let entry = &mut self.entries[at];
-        (entry.is_granted, entry.progress_at) = (true, self.now);
-        if let Some(Transaction { phase: Phase::Locking { missing, .. }, .. }) = self.open.get_mut(&id) {
-            *missing -= 1;
-            if *missing == 0 {
-                self.run_if_ready(cores, id);
-            }
+        if needs_register && !entry.satisfies(need, wall) {
+            return None;
         }
+        entry.grant(clock.now());
+        *missing -= 1;
+        (*missing == 0).then_some(KeyAction::Run(id))
     }
 
-    /// Returns whether the entry's version satisfies `need`, after trying the owner cache. If it does not, an
-    /// operation on the key is under way, which this starts if need be.
-    fn load(&mut self, cores: &mut impl Cores, at: EntryId, need: Need, wall: UnixMillis) -> bool {
-        let (entry, whole) = (&mut self.entries[at], need == Need::Whole);
-        if entry.is_working || entry.satisfies(need, wall) {
-            return entry.satisfies(need, wall);
-        }
-        assert!(entry.steps.is_empty(), "a key is loaded only when its replicas have all its changes");
-        entry.load_from_cache(cores, need);
-        if entry.satisfies(need, wall) {
-            return true;
-        }
-        (entry.is_working, entry.version) = (true, Version::Unfenced);
-        let key = entry.key.clone();
-        self.start(cores, key, Write::Nothing { whole }, Purpose::Load(at));
-        false
-    }
-
+    /// Takes in the size of a value that was loaded for a transaction, or the error. Returns the error with which the
+    /// transaction must end, also if its values outgrow the memory. The first value is always allowed, so that whatever
+    /// was stored can be read.
     pub(super) fn loaded(
         &mut self,
+        cores: &impl Cores,
+        id: TransactionId,
+        bytes: Result<usize, CommitError>,
+    ) -> Option<OpError> {
+        match (bytes, self.open.get_mut(&id)?) {
+            (Ok(bytes), Transaction { phase: Phase::Locking { .. }, loaded_bytes, .. }) => {
+                let earlier = std::mem::replace(loaded_bytes, *loaded_bytes + bytes);
+                (!cores.has_memory_for(earlier)).then_some(OpError::Busy(Busy::Memory))
+            }
+            // Loading may put the same content again, which changes nothing for the client.
+            (Err(CommitError::Failed(OpError::Uncertain)), _) => Some(OpError::NotTaken),
+            (Err(CommitError::Failed(error)), _) => Some(error),
+            (Ok(_) | Err(CommitError::Again), _) => None,
+        }
+    }
+
+    /// Lets a transaction run once it holds all its keys: hands it their versions, or applies an operation on one key.
+    pub(super) fn run(
+        &mut self,
         cores: &mut impl Cores,
-        at: EntryId,
-        row: Result<Option<Arc<Row>>, CommitError>,
-    ) {
-        let entry = &mut self.entries[at];
-        entry.work_ended(row.is_err().then_some(LoadFailure::NotLoaded), self.now);
-        self.due.push_back(at);
-        match (row, entry.first_in_queue()) {
-            (Ok(row), first) => {
-                let bytes = row.as_ref().map_or(0, |row| row.content.inline_data().len());
-                entry.version = Version::Loaded(row);
-                if let Some(id) = first {
-                    self.count_loaded(cores, id, bytes);
-                }
-            }
-            (Err(CommitError::Failed(error)), Some(id)) => {
-                // Loading may put the same content again, which changes nothing for the client.
-                let error = if error == OpError::Uncertain { OpError::NotTaken } else { error };
-                self.finish(cores, id, Err(error.into()));
-            }
-            (Err(_), _) => {}
-        }
-    }
-
-    /// Counts a value that was loaded for a transaction, and ends the transaction if its values outgrow the memory.
-    /// The first value is always allowed, so that whatever was stored can be read.
-    fn count_loaded(&mut self, cores: &mut impl Cores, id: TransactionId, bytes: usize) {
-        if let Some(Transaction { phase: Phase::Locking { .. }, loaded_bytes, .. }) = self.open.get_mut(&id) {
-            let earlier = *loaded_bytes;
-            *loaded_bytes += bytes;
-            if !cores.has_memory_for(earlier) {
-                self.finish(cores, id, Err(OpError::Busy(Busy::Memory).into()));
-            }
-        }
-    }
-
-    /// Lets a transaction run once it holds all its keys: hands it their versions, or applies and commits an
-    /// operation on one key. It must begin again if the keys' expiries fit no single moment.
-    fn run_if_ready(&mut self, cores: &mut impl Cores, id: TransactionId) {
-        let (deadline, observed_until) = (self.deadline(), self.observed_until());
-        let Some(transaction) = self.open.get_mut(&id) else { return };
-        let Phase::Locking { from, missing: 0, ref rest, .. } = transaction.phase else { return };
+        entries: &WorkingSet,
+        id: TransactionId,
+        clock: &Clock,
+    ) -> Option<RunAction> {
+        let Transaction { keys, optional, need, view, seen, deadline, phase, caller, .. } =
+            self.open.get_mut(&id)?;
+        let Phase::Locking { from, missing: 0, ref rest, .. } = *phase else { return None };
         if rest.len() > 0 {
-            transaction.deadline = deadline;
+            *deadline = clock.deadline();
             if !self.sliced.contains(&id) {
                 self.sliced.push(id);
             }
-            return;
+            return None;
         }
-        if transaction.optional.as_ref().is_some_and(|optional| !optional.is_empty()) {
-            self.lock_optional(cores, id);
-            return self.run_if_ready(cores, id);
+        if let Some(optional) = optional.as_mut().filter(|optional| !optional.is_empty()) {
+            return Some(RunAction::LockOptional { keys: std::mem::take(optional), others: keys.len() });
         }
-        transaction.phase = Phase::Running;
-        let wall = *transaction.wall.get_or_insert(self.wall);
-        let mut would_revive_a_key = false;
-        let mut rows = Vec::with_capacity(transaction.keys.len() - from);
-        for entry in transaction.keys[from..].iter().map(|at| &self.entries[*at]) {
-            transaction.seen.add(entry.partition, entry.changed_in);
-            let row = entry.row().filter(|_| transaction.need != Need::Nothing);
-            match row.and_then(|row| Some((row, row.content.expires_at()?))) {
-                Some((_, at)) if at.is_over(wall) => {
-                    cores.with(entry.partition, |core| core.expired.note(&entry.key, at));
-                    transaction.expired.push(entry.key.clone());
-                }
-                Some((row, at)) => {
-                    would_revive_a_key |= at.is_over(observed_until);
-                    transaction.expiries.add_live(row.clone(), at);
-                }
-                // Time stands still for the transaction, but not for those who delete expired keys.
-                None if wall < self.wall && row.is_none_or(|row| row.content == Content::Tombstone) => {
-                    let expired_at = cores.with(entry.partition, |core| core.expired.latest(&entry.key));
-                    transaction.expiries.add_absent(expired_at);
-                }
-                None => {}
+        *phase = Phase::Running;
+        let shown = keys[from..].iter().map(|at| &entries[*at]);
+        let shown = shown.inspect(|entry| seen.add(entry.partition, entry.steps.changed_in()));
+        let Some(versions) = view.show(cores, shown, *need, clock) else { return Some(RunAction::Restart) };
+        if let Caller::Single(_) = caller {
+            let change = caller.run_single(versions.rows[0].as_deref(), versions.now);
+            return Some(RunAction::Commit(change.into_iter().collect()));
+        }
+        if let Caller::Lock(granted) = std::mem::replace(caller, Caller::Nobody) {
+            granted(Ok(versions));
+        }
+        None
+    }
+
+    /// Locks optional keys of a squashed pipeline in order, up to the first one that is locked, expired or not in
+    /// memory. The transaction holds all its other keys already. The commands whose keys are left out run later. The
+    /// rules: `docs/protocol/transactions.md#pipelines`.
+    pub(super) fn lock_optional(
+        &mut self,
+        cores: &mut impl Cores,
+        entries: &mut WorkingSet,
+        (id, keys): (TransactionId, &[Key]),
+        clock: &Clock,
+    ) {
+        let Some(transaction) = self.open.get_mut(&id) else { return };
+        for key in keys {
+            let at = entries.find_or_pin(cores, key, clock.now());
+            let entry = &mut entries[at];
+            if !entry.can_grant_at_once(cores, transaction.need, clock.wall()) {
+                // It may have to be unpinned again.
+                entries.wake(at);
+                break;
             }
-            rows.push(row.filter(|row| row.content.is_live(wall)).cloned());
-        }
-        if would_revive_a_key || transaction.expiries.are_contradictory(self.wall) {
-            return self.finish(cores, id, Err(CommitError::Again));
-        }
-        if let Caller::Single(op) = &mut transaction.caller {
-            let change = run_single(op, rows[0].as_deref(), wall);
-            self.commit(cores, id, change.into_iter().collect(), Order::default());
-        } else if let Caller::Lock(granted) = std::mem::replace(&mut transaction.caller, Caller::Nobody) {
-            granted(Ok(Versions { now: wall, rows }));
+            entry.queue.join(Rank::Ordinary, id, |_, _| false);
+            entry.grant(clock.now());
+            transaction.keys.push(at);
         }
     }
 
-    /// Whether the key makes no progress, so that waiting for it is pointless. The transfer of a large value
-    /// counts as progress: it may take longer than a command's deadline, and ends by itself if it stalls.
-    pub(super) fn is_stalled(&self, entry: &Entry) -> bool {
-        let holder = entry.first_in_queue().map(|id| self.open.get(&id).map(|holder| &holder.phase));
-        let is_moving = entry.is_working
-            || matches!(holder, Some(None | Some(Phase::Committing(_) | Phase::Locking { rank: Rank::Large(_), .. })) if entry.is_granted);
-        entry.load_failure.is_some()
-            || !is_moving && self.now >= entry.progress_at + self.tuning.replica_timeout
+    /// Begins the commit of a transaction, and adds the tombstones that it owes to its `changes`. A `done` becomes its
+    /// caller, and is told at once if the transaction has ended.
+    pub(super) fn begin_commit(
+        &mut self,
+        entries: &WorkingSet,
+        id: TransactionId,
+        changes: &mut Vec<KeyChange>,
+        done: Option<Committed>,
+    ) -> Option<Author> {
+        let Some(Transaction { keys, optional, view, caller, .. }) = self.open.get_mut(&id) else {
+            done?(Err(CommitError::Again));
+            return None;
+        };
+        if let Some(done) = done {
+            *caller = Caller::Commit(done);
+        }
+        view.add_tombstones(changes);
+        let is_independent = matches!(keys[..], [only] if entries[only].steps.named_in().is_none());
+        let (needs_ballots, is_squashed) = (caller.needs_ballots(), optional.is_some());
+        Some(Author { id, wall: view.wall(), is_independent, needs_ballots, is_squashed })
     }
 
-    /// How long past its deadline a transaction waits for a stalled key.
-    fn overtime_at(&self, entry: &Entry, blocks_other_keys: bool) -> Duration {
-        match entry.first_in_queue().and_then(|id| self.open.get(&id)) {
-            _ if entry.load_failure.is_some() => Duration::ZERO,
+    /// Keeps a commit that has to wait for its puts, or for the next turn if it `is_sliced`.
+    pub(super) fn suspend_commit(&mut self, id: TransactionId, commit: Commit, is_sliced: bool) {
+        self.sliced.extend(is_sliced.then_some(id));
+        if let Some(transaction) = self.open.get_mut(&id) {
+            transaction.phase = Phase::Committing(Box::new(commit));
+        }
+    }
+
+    /// Takes out a transaction's suspended commit, if it has one.
+    pub(super) fn resume_commit(&mut self, id: TransactionId) -> Option<Commit> {
+        let transaction = self.open.get_mut(&id).filter(|it| matches!(it.phase, Phase::Committing(_)))?;
+        let phase = std::mem::replace(&mut transaction.phase, Phase::Running);
+        if let Phase::Committing(commit) = phase { Some(*commit) } else { None }
+    }
+
+    /// Lets a transaction that is in the log keep its key, until a put has given the version a real ballot.
+    pub(super) fn await_ballot(&mut self, entries: &mut WorkingSet, id: TransactionId, deadline: Duration) {
+        let Some(transaction) = self.open.get_mut(&id) else { return };
+        transaction.keys.iter().for_each(|at| _ = entries.wake(*at));
+        (transaction.phase, transaction.deadline) = (Phase::Applying, deadline);
+    }
+
+    pub(super) fn end(&mut self, id: TransactionId) -> Option<Ended> {
+        let Transaction { keys, caller, seen, view, .. } = self.open.remove(&id)?;
+        Some(Ended { keys, caller, seen, expired: view.into_expired() })
+    }
+
+    /// Whether no transaction in the key's queue is waiting or committing, so that no write is on its way.
+    pub(super) fn are_all_running(&self, entry: &Entry) -> bool {
+        entry.queue.ahead_of(Rank::Ordinary).all(|id| matches!(self.phase(id), Some(Phase::Running)))
+    }
+
+    /// The time of the running transaction that holds this key, if there is one.
+    pub(super) fn time_of_holder(&self, entry: &Entry) -> Option<UnixMillis> {
+        self.open.get(&entry.queue.holder()?)?.view.wall()
+    }
+
+    /// The times by which the running transactions judge expiry.
+    pub(super) fn times(&self) -> impl Iterator<Item = UnixMillis> {
+        self.open.values().filter_map(|transaction| transaction.view.wall())
+    }
+
+    /// The versions that have expired by `now`, since a running transaction was shown them.
+    pub(super) fn outlived(&self, now: UnixMillis) -> impl Iterator<Item = &Arc<Row>> {
+        self.open.values().flat_map(move |transaction| transaction.view.outlived(now))
+    }
+
+    /// Returns the transactions that are past their deadline, each to be passed to [`Self::check_deadline`].
+    pub(super) fn late(&self, now: Duration) -> Vec<TransactionId> {
+        let mut late: Vec<_> =
+            self.open.iter().filter(|(_, it)| now >= it.deadline).map(|(id, _)| *id).collect();
+        // A simulation has to replay exactly.
+        late.sort_unstable();
+        late
+    }
+
+    /// Returns the error with which a late transaction must end, unless its keys still make progress.
+    pub(super) fn check_deadline(
+        &mut self,
+        cores: &mut impl Cores,
+        entries: &WorkingSet,
+        id: TransactionId,
+        clock: &Clock,
+    ) -> Option<OpError> {
+        self.inherit_deadline(entries, id);
+        let Transaction { keys, phase, deadline, .. } = &self.open[&id];
+        let is_lost = |entry: &Entry| {
+            self.overtime_at(entry, keys.len() > 1, clock).is_some_and(|more| clock.now() >= *deadline + more)
+        };
+        let mut last = keys.iter().rev().take(self.slice_keys).map(|at| &entries[*at]);
+        match phase {
+            Phase::Locking { .. } => {
+                let lost = last.find(|entry| entry.queue.holder() != Some(id) && is_lost(entry))?;
+                let no_quorum = || cores.with(lost.partition, |core| core.no_quorum(lost.partition));
+                Some(lost.has_failed().then(no_quorum).unwrap_or(OpError::Busy(Busy::Key)))
+            }
+            Phase::Applying => last.any(is_lost).then_some(OpError::Uncertain),
+            Phase::Running | Phase::Committing(_) => None,
+        }
+    }
+
+    /// How long past its deadline a transaction waits for a key, or `None` while the key makes progress.
+    fn overtime_at(&self, entry: &Entry, blocks_other_keys: bool, clock: &Clock) -> Option<Duration> {
+        let first = entry.queue.first().and_then(|id| self.phase(id));
+        let is_moving =
+            matches!(first, None | Some(Phase::Committing(_) | Phase::Locking { rank: Rank::Large(_), .. }));
+        entry.is_stalled(is_moving && entry.queue.holder().is_some(), clock).then(|| match first {
+            _ if entry.has_failed() => Duration::ZERO,
             // A script that does not end must not hold up the waiter's other keys for long.
-            Some(Transaction { phase: Phase::Running, .. }) if blocks_other_keys => {
-                self.log_overtime.min(self.tuning.request_timeout)
-            }
-            _ => self.log_overtime,
-        }
+            Some(Phase::Running) if blocks_other_keys => clock.short_overtime(),
+            _ => clock.overtime(),
+        })
     }
 
     /// Extends a waiting transaction's deadline to the latest deadline among the holders of its keys. A
     /// script's deadline begins again whenever it asks for more keys, so no transaction gives up behind a
     /// script that makes progress, or behind its waiters.
-    fn inherit_deadline(&mut self, id: TransactionId) {
+    fn inherit_deadline(&mut self, entries: &WorkingSet, id: TransactionId) {
         let Transaction { keys, phase: Phase::Locking { .. }, .. } = &self.open[&id] else { return };
-        let entries = keys.iter().rev().take(self.limits.slice_keys).map(|at| &self.entries[*at]);
-        let holders = entries.filter(|entry| entry.is_granted).filter_map(Entry::first_in_queue);
+        let holders = keys.iter().rev().take(self.slice_keys).filter_map(|at| entries[*at].queue.holder());
         let latest = holders.filter_map(|holder| Some(self.open.get(&holder)?.deadline)).max();
         if let (Some(latest), Some(transaction)) = (latest, self.open.get_mut(&id)) {
             transaction.deadline = transaction.deadline.max(latest);
         }
     }
 
-    /// Ends the transactions that have waited past their deadline.
-    pub(super) fn expire_transactions(&mut self, cores: &mut impl Cores) {
-        let late = self.open.iter().filter(|(_, transaction)| self.now >= transaction.deadline);
-        let mut late: Vec<TransactionId> = late.map(|(id, _)| *id).collect();
-        // A simulation has to replay exactly.
-        late.sort_unstable();
-        for id in late {
-            self.inherit_deadline(id);
-            let Transaction { keys, phase, deadline, .. } = &self.open[&id];
-            let is_lost = |entry: &Entry| {
-                self.is_stalled(entry) && self.now >= *deadline + self.overtime_at(entry, keys.len() > 1)
-            };
-            let mut entries = keys.iter().rev().take(self.limits.slice_keys).map(|at| &self.entries[*at]);
-            let error = match phase {
-                Phase::Locking { .. } => {
-                    match entries.find(|entry| !entry.is_held_by(id) && is_lost(entry)) {
-                        Some(&Entry { load_failure: Some(_), partition, .. }) => {
-                            cores.with(partition, |core| core.no_quorum(partition))
-                        }
-                        Some(_) => OpError::Busy(Busy::Key),
-                        None => continue,
-                    }
-                }
-                Phase::Applying if entries.any(is_lost) => OpError::Uncertain,
-                _ => continue,
-            };
-            self.finish(cores, id, Err(error.into()));
+    pub(super) fn check_invariants(&self, entries: &WorkingSet) {
+        for (&id, transaction) in &self.open {
+            let queues = || transaction.keys.iter().map(|at| &entries[*at].queue);
+            assert!(queues().all(|queue| queue.ahead_of(Rank::Ordinary).filter(|it| *it == id).count() == 1));
+            let missing = if let Phase::Locking { missing, .. } = transaction.phase { missing } else { 0 };
+            assert_eq!(queues().filter(|queue| queue.holder() != Some(id)).count(), missing);
         }
     }
 }
 
-fn run_single(op: &mut Queued, row: Option<&Row>, wall: UnixMillis) -> Option<KeyChange> {
-    op.version = row.map(|row| (row.ballot, row.clock.clone()));
-    match &mut op.item {
-        Item::Write { update, .. } => {
-            if let Change::Write(content) = update.apply(row, wall) {
-                return Some(KeyChange::new(op.key.clone(), content, row));
-            }
-        }
-        Item::Confirm { seen, .. } => *seen = row.cloned().map(Box::new),
-        Item::Rewrite(_) => {}
+#[cfg(test)]
+mod tests {
+    use super::super::testing::{Outcomes, clock_at, core, millis, pin_loaded};
+    use super::*;
+    use crate::Core;
+
+    /// Locks over the loaded keys `a` and `b`. Transactions have their deadline at the time 1000.
+    struct TwoKeys {
+        core: Core,
+        entries: WorkingSet,
+        locks: Locks,
+        outcomes: Outcomes<CommitError>,
     }
-    None
+
+    impl TwoKeys {
+        fn new() -> Self {
+            let (mut core, mut entries) = (core(), WorkingSet::default());
+            ["a", "b"].into_iter().for_each(|name| _ = pin_loaded(&mut core, &mut entries, name));
+            Self { core, entries, locks: Locks::new(8, millis(0)), outcomes: Outcomes::new() }
+        }
+
+        /// Begins or extends a transaction, and returns whether it must begin again.
+        fn lock(&mut self, id: TransactionId, names: &[&'static str]) -> bool {
+            let (lock, locks) = (self.outcomes.lock(id, names), &mut self.locks);
+            let transaction = match locks.phase(id) {
+                Some(_) => locks.extend(lock, millis(1000)).unwrap(),
+                None => locks.begin(lock, millis(1000)),
+            };
+            locks.queue(&mut self.core, &mut self.entries, &Barriers::default(), (id, transaction), millis(0))
+        }
+
+        /// Grants the keys that are due, and returns the transactions that thereby run.
+        fn grant(&mut self) -> Vec<TransactionId> {
+            let Self { core, entries, locks, outcomes } = self;
+            while let Some(at) = entries.next_due() {
+                if let Some(KeyAction::Run(id)) = locks.grant(core, &mut entries[at], &clock_at(0)) {
+                    assert!(locks.run(core, entries, id, &clock_at(0)).is_none());
+                }
+            }
+            locks.check_invariants(entries);
+            outcomes.take().into_iter().map(|(id, outcome)| outcome.map(|()| id).unwrap()).collect()
+        }
+    }
+
+    #[test]
+    fn a_running_transaction_takes_a_key_from_one_that_still_waits() {
+        let mut all = TwoKeys::new();
+        assert!(!all.lock(1, &["a"]) && !all.lock(2, &["a", "b"]));
+        assert_eq!(all.grant(), [1]);
+        assert!(!all.lock(1, &["b"]));
+        assert_eq!(all.grant(), [1]);
+        for at in all.locks.end(1).unwrap().keys {
+            assert!(all.entries.wake(at).queue.leave(1));
+        }
+        assert_eq!(all.grant(), [2]);
+    }
+
+    #[test]
+    fn a_transaction_begins_again_instead_of_closing_a_circle() {
+        let mut all = TwoKeys::new();
+        assert!(!all.lock(1, &["a"]) && !all.lock(2, &["b"]));
+        assert_eq!(all.grant(), [1, 2]);
+        assert_eq!([all.lock(1, &["b"]), all.lock(2, &["a"])], [false, true]);
+    }
+
+    #[test]
+    fn a_late_waiter_fails_and_its_running_holder_does_not() {
+        let mut all = TwoKeys::new();
+        assert!(!all.lock(1, &["a"]) && !all.lock(2, &["a"]));
+        assert_eq!(
+            (all.grant(), all.locks.late(millis(999)), all.locks.late(millis(1000))),
+            (vec![1], vec![], vec![1, 2])
+        );
+        let errors =
+            [1, 2].map(|id| all.locks.check_deadline(&mut all.core, &all.entries, id, &clock_at(1000)));
+        assert_eq!(errors, [None, Some(OpError::Busy(Busy::Key))]);
+    }
 }

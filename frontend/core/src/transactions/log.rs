@@ -8,13 +8,14 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tercet_common::Content;
 use tercet_common::mutants::{self, Mutant};
+use tercet_common::{Content, Key};
 
+use super::Cores;
+use super::clock::Clock;
 use super::names::Names;
-use super::operations::{Purpose, Write};
 use super::record::{self, Head, Position, Slot};
-use super::{Cores, Transactions};
+use super::tap::Tap;
 use crate::op::{OpError, Written};
 use crate::rare::Branch;
 
@@ -31,43 +32,42 @@ const BATCH_INTERVAL: Duration = Duration::from_millis(4);
 /// of them, which nearly halves the commits under load. A lone client never waits.
 const LINGER: Duration = Duration::from_micros(300);
 
-/// The weight that a batch adds to its segment beside its bytes: a successor has to read each one.
-const BATCH_WEIGHT: usize = 2 * 1024;
-
 /// The active frontend's end of the transaction log: its head, the open batch, and the batches that are not
-/// durable yet.
+/// durable yet. It decides when each of them is put.
+///
+/// ```text
+/// durable │ closed, at most IN_FLIGHT_MAX of them in flight │ open
+/// ```
+///
+/// Invariant: the closed batches and the open one lie in consecutive slots of this tenure, in at most two segments.
+/// The first closed batch is not stored yet. No batch is appended before the head that seals the log is stored.
 #[derive(Default)]
 pub(super) struct Log {
     names: Names,
-    /// Whether a quorum has stored the head that names this frontend's tenure. No batch is appended before
-    /// that.
-    pub(super) is_stored: bool,
-    pub(super) head: Head,
-    /// Steps that a frontend of format 2 kept in the head. They belong to the first segment.
-    pub(super) head_steps: Vec<u8>,
-    pub(super) head_put: Put,
-    /// The encoded records of the open batch, which is going to be stored in `slot`. `None` while no
-    /// transaction waits for that batch.
-    open: Option<Vec<u8>>,
-    /// When the open batch got its first records. It is set exactly while `open` is.
-    opened_at: Option<Duration>,
-    /// See [`Transactions::take_log_wait`]. No decision depends on it.
+    /// See [`super::LogLimits::batch_max`].
+    batch_max: usize,
+    /// Whether a quorum has stored the head that names this frontend's tenure.
+    is_stored: bool,
+    head: Head,
+    /// See [`super::earlier::steps_in_head`].
+    head_steps: Vec<u8>,
+    head_put: Put,
+    /// When the open batch got its first records, and the encoded records. `None` while no transaction waits for it.
+    open: Option<(Duration, Vec<u8>)>,
+    /// The slot of the open batch.
+    slot: Slot,
+    /// See [`super::Transactions::take_log_wait`]. No decision depends on it.
     longest_wait: Option<Duration>,
-    pub(super) slot: Slot,
-    /// The batches after `durable` that have been closed, in consecutive slots. The first of them is not
-    /// stored yet.
     closed: VecDeque<Batch>,
     closed_at: Duration,
     /// The time at which the last batch became durable. From then on, the next batch lingers briefly for
     /// `expected` transactions.
-    pub(super) durable_at: Duration,
+    durable_at: Duration,
     expected: usize,
-    pub(super) durable: BatchNumber,
-    /// Whether the latest put of a batch or of the head has failed.
-    pub(super) has_failed: bool,
-    /// The result of the log's latest successful put. It is reported to the writes of single keys that went
-    /// through the log.
-    pub(super) written: Written,
+    durable: BatchNumber,
+    has_failed: bool,
+    /// The result of the log's latest successful put.
+    written: Written,
 }
 
 struct Batch {
@@ -79,7 +79,7 @@ struct Batch {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
-pub(super) enum Put {
+enum Put {
     Due,
     Sent,
     Failed,
@@ -100,8 +100,48 @@ impl Put {
 }
 
 impl Log {
-    pub(super) fn new(names: Names) -> Self {
-        Self { names, ..Self::default() }
+    pub(super) fn new(names: Names, batch_max: usize) -> Self {
+        Self { names, batch_max, ..Self::default() }
+    }
+
+    /// Continues a predecessor's log with this head, which is then due to be put. `steps` go into the head too.
+    pub(super) fn take_over(&mut self, head: Head, steps: Vec<u8>) {
+        (self.head, self.head_steps, self.head_put, self.slot) = (head, steps, Put::Due, head.own_from);
+    }
+
+    /// Whether the log has been taken over, so that batches may be appended.
+    pub(super) fn is_stored(&self) -> bool {
+        self.is_stored
+    }
+
+    /// Whether a quorum has the latest head, so that it may be changed again.
+    pub(super) fn is_head_stored(&self) -> bool {
+        self.is_stored && self.head_put == Put::Stored
+    }
+
+    /// Whether the latest put of a batch or of the head has failed.
+    pub(super) fn has_failed(&self) -> bool {
+        self.has_failed
+    }
+
+    /// Whether no batch has become durable for a long time.
+    pub(super) fn has_stalled(&self, clock: &Clock) -> bool {
+        clock.has_stalled(self.durable_at)
+    }
+
+    pub(super) fn first_segment(&self) -> u64 {
+        self.head.first_segment
+    }
+
+    /// See [`Head::complete_after`]. It is also `None` until the log has been taken over.
+    pub(super) fn complete_after(&self) -> Option<Position> {
+        self.head.complete_after.filter(|_| self.is_stored)
+    }
+
+    /// The result of the log's latest successful put. It is reported to the writes of single keys that went
+    /// through the log.
+    pub(super) fn written(&self) -> &Written {
+        &self.written
     }
 
     pub(super) fn open_position(&self) -> Position {
@@ -133,14 +173,87 @@ impl Log {
         })
     }
 
-    pub(super) fn check_invariants(&self) {
-        assert!(self.closed.front().is_none_or(|batch| batch.put != Put::Stored));
-        let next_slots = self.closed.iter().skip(1).map(|batch| batch.slot).chain([self.slot]);
-        for (Batch { slot, .. }, next) in self.closed.iter().zip(next_slots) {
-            assert!(next == slot.next(false) || next == slot.next(true));
-            assert!(*slot >= self.head.own_from && slot.segment >= self.head.first_segment);
+    pub(super) fn take_longest_wait(&mut self) -> Option<Duration> {
+        self.longest_wait.take()
+    }
+
+    /// Adds records to the open batch, where they become durable together. Returns that batch's position, and whether
+    /// they have filled and closed it.
+    pub(super) fn append(&mut self, records: &[u8], tap: &mut Tap, clock: &Clock) -> (Position, bool) {
+        assert!(self.is_stored, "batches follow the head that seals the log");
+        let (_, open) = self.open.get_or_insert((clock.now(), Vec::new()));
+        open.extend_from_slice(records);
+        let is_full = open.len() >= self.batch_max;
+        (if is_full { self.close_batch(false, tap, clock) } else { self.open_position() }, is_full)
+    }
+
+    /// Closes the open batch, in the tap too, and returns its position.
+    pub(super) fn close_batch(&mut self, ends_segment: bool, tap: &mut Tap, clock: &Clock) -> Position {
+        let (position, (opened_at, bytes)) = (self.open_position(), self.open.take().unzip());
+        let (mut bytes, time) = (bytes.unwrap_or_default(), tap.close_batch(position, clock.time_of_day()));
+        record::encode_batch(position, self.slot.segment, ends_segment, time, &mut bytes);
+        self.closed.push_back(Batch { slot: self.slot, bytes: bytes.into(), put: Put::Due, opened_at });
+        self.head.slots_used = self.head.slots_used.max(self.slot.index + 1);
+        (self.slot, self.closed_at) = (self.slot.next(ends_segment), clock.now());
+        position
+    }
+
+    /// The time at which the open batch is to be closed and sent, while `waiting` answers are held. `None` if there is
+    /// no open batch, or too many are in flight.
+    pub(super) fn batch_due_at(&self, waiting: usize, now: Duration) -> Option<Duration> {
+        self.open.as_ref()?;
+        match self.closed.len() {
+            0 if waiting >= self.expected => Some(now),
+            0 => Some(self.durable_at + LINGER),
+            1..IN_FLIGHT_MAX => Some(self.closed_at + BATCH_INTERVAL),
+            _ => None,
         }
-        assert!(self.slot.segment <= self.head.first_segment + 1, "two segments share the slots");
+    }
+
+    /// Returns the put of the head if it is due. The caller must start it.
+    pub(super) fn take_head_put(&mut self, is_tick: bool) -> Option<(Key, Content)> {
+        let mut bytes = self.head_put.take_due(is_tick).then(|| self.head_steps.clone())?;
+        record::encode_head(self.head, &mut bytes);
+        Some((self.names.head(), Content::string(bytes, None)))
+    }
+
+    /// Returns the puts of the batches that are due. The caller must start them.
+    pub(super) fn take_batch_puts(
+        &mut self,
+        is_tick: bool,
+    ) -> impl Iterator<Item = (Key, Content, BatchNumber)> {
+        let (names, batches) = (self.names, self.closed.iter_mut().take(IN_FLIGHT_MAX));
+        batches.zip(self.durable + 1..).filter_map(move |(Batch { slot, bytes, put, .. }, number)| {
+            let name = put.take_due(is_tick).then(|| names.slot(slot.segment, slot.index))?;
+            Some((name, Content::string(bytes.clone(), None), number))
+        })
+    }
+
+    /// Takes in the end of the head's put, which has failed unless it is `written`.
+    pub(super) fn head_written(&mut self, written: Option<Written>) {
+        self.head_put = self.put_ended(written);
+        self.is_stored |= self.head_put == Put::Stored;
+    }
+
+    /// Takes in the end of a batch's put, while `waiting` answers are held.
+    pub(super) fn batch_written(
+        &mut self,
+        number: BatchNumber,
+        written: Option<Written>,
+        waiting: usize,
+        now: Duration,
+    ) {
+        let Some(nth) = number.checked_sub(self.durable + 1).map(|nth| nth as usize) else { return };
+        Branch::BatchFailed.reached_if(written.is_none());
+        assert!(self.closed[nth].put == Put::Sent, "a batch has one put at a time");
+        self.closed[nth].put = self.put_ended(written);
+        if mutants::on(Mutant::BatchPastGap) && self.closed[nth].put == Put::Stored {
+            self.closed.range_mut(..nth).for_each(|batch| batch.put = Put::Stored);
+        }
+        while let Some(batch) = self.closed.pop_front_if(|batch| batch.put == Put::Stored) {
+            self.longest_wait = self.longest_wait.max(batch.opened_at.map(|at| now.saturating_sub(at)));
+            (self.durable, self.durable_at, self.expected) = (self.durable + 1, now, waiting * 3 / 4);
+        }
     }
 
     fn put_ended(&mut self, written: Option<Written>) -> Put {
@@ -149,120 +262,101 @@ impl Log {
         self.written = written;
         Put::Stored
     }
+
+    /// Has a head put that says after which position the log holds every write.
+    pub(super) fn mark_complete_after(&mut self, position: Option<Position>) {
+        (self.head.complete_after, self.head_put) = (position, Put::Due);
+    }
+
+    /// Has a head put that begins with the open segment. `last_tapped` is the last batch with changes for the archive
+    /// that the log loses.
+    pub(super) fn trim(&mut self, last_tapped: Position) {
+        Branch::LogTrimmed.reached();
+        (self.head.first_segment, self.head_steps) = (self.slot.segment, Vec::new());
+        self.mark_complete_after(self.head.complete_after.map(|after| after.max(last_tapped)));
+    }
+
+    /// Returns some or `all` of the slots with batches of trimmed segments, for the caller to delete. They hold values
+    /// that clients may have deleted. The log must be empty. A later batch is put to its slot after the deletion.
+    pub(super) fn take_used_slots(&mut self, all: bool) -> impl Iterator<Item = Key> + use<> {
+        const AT_ONCE: u64 = 16;
+        let (used, names) = (self.head.slots_used, self.names);
+        self.head.slots_used = if all { 0 } else { used.saturating_sub(AT_ONCE) };
+        (self.head.slots_used..used).flat_map(move |index| [0, 1].map(|segment| names.slot(segment, index)))
+    }
+
+    /// Panics unless the invariant holds, and the open batch belongs to this segment.
+    pub(super) fn check_invariants(&self, open_segment: u64) {
+        assert!(self.closed.front().is_none_or(|batch| batch.put != Put::Stored));
+        let next_slots = self.closed.iter().skip(1).map(|batch| batch.slot).chain([self.slot]);
+        for (Batch { slot, .. }, next) in self.closed.iter().zip(next_slots) {
+            assert!(next == slot.next(false) || next == slot.next(true));
+            assert!(*slot >= self.head.own_from && slot.segment >= self.head.first_segment);
+        }
+        assert!(self.slot.segment <= self.head.first_segment + 1, "two segments share the slots");
+        assert_eq!(self.slot.segment, open_segment);
+    }
 }
 
-impl Transactions {
-    /// Whether the next transaction can be expected to become durable.
-    pub fn is_log_up(&self, cores: &mut impl Cores) -> bool {
-        self.log.is_up(cores)
+#[cfg(test)]
+mod tests {
+    use super::super::testing::{batch, clock_at, millis};
+    use super::*;
+
+    /// Returns a log that has been taken over, and has this many batches in flight. Four bytes fill a batch.
+    fn log_with(batches: usize) -> Log {
+        let mut log = Log::new(Names::UNSHARDED, 4);
+        log.take_over(Head { tenure: 1, ..Head::default() }, Vec::new());
+        assert!(log.take_head_put(false).is_some() && !log.is_stored());
+        log.head_written(Some(Written::default()));
+        (0..batches).for_each(|_| assert!(log.append(b"full", &mut Tap::default(), &clock_at(0)).1));
+        assert_eq!(puts(&mut log, false).len(), batches.min(IN_FLIGHT_MAX));
+        log
     }
 
-    /// Returns the longest time from a batch's first transaction until it was durable, among the batches that have
-    /// become so since the last call.
-    pub fn take_log_wait(&mut self) -> Option<Duration> {
-        self.log.longest_wait.take()
+    fn puts(log: &mut Log, is_tick: bool) -> Vec<BatchNumber> {
+        log.take_batch_puts(is_tick).map(|(.., number)| number).collect()
     }
 
-    /// Adds records to the open batch, where they become durable together, and returns that batch's position.
-    /// `weight` is the memory that they stand for beside their own bytes.
-    pub(super) fn append(&mut self, records: &[u8], weight: usize) -> Position {
-        assert!(self.log.is_stored, "batches follow the head that seals the log");
-        let position = self.log.open_position();
-        // One large transaction must not use up the room that others have during its checkpoint.
-        self.segment.grow((records.len() + weight).min(self.limits.segment_max), self.now);
-        self.log.opened_at.get_or_insert(self.now);
-        let open = self.log.open.get_or_insert_default();
-        open.extend_from_slice(records);
-        if open.len() >= self.limits.batch_max {
-            self.close_batch(false);
-        }
-        position
+    #[test]
+    fn a_batch_is_durable_only_with_all_before_it_and_a_failed_one_is_repeated_at_a_tick() {
+        let mut log = log_with(2);
+        log.batch_written(2, Some(Written::default()), 0, millis(1));
+        log.batch_written(1, None, 0, millis(2));
+        log.check_invariants(0);
+        assert_eq!((log.durable_position(), log.has_failed()), (batch(0), true));
+        assert_eq!([puts(&mut log, false), puts(&mut log, true)], [vec![], vec![1]]);
+        log.batch_written(1, Some(Written::default()), 0, millis(3));
+        assert_eq!((log.durable_position(), log.take_longest_wait()), (batch(2), Some(millis(3))));
     }
 
-    pub(super) fn close_batch(&mut self, ends_segment: bool) -> BatchNumber {
-        let (position, log) = (self.log.open_position(), &mut self.log);
-        let mut bytes = log.open.take().unwrap_or_default();
-        let time =
-            self.tap.as_mut().map(|tap| tap.close_batch(position, self.time_of_day)).unwrap_or_default();
-        record::encode_batch(position, log.slot.segment, ends_segment, time, &mut bytes);
-        let opened_at = log.opened_at.take();
-        log.closed.push_back(Batch { slot: log.slot, bytes: bytes.into(), put: Put::Due, opened_at });
-        log.head.slots_used = log.head.slots_used.max(log.slot.index + 1);
-        (log.slot, log.closed_at) = (log.slot.next(ends_segment), self.now);
-        self.segment.grow(BATCH_WEIGHT, self.now);
-        position.batch
+    #[test]
+    fn the_open_batch_waits_for_the_clients_that_were_just_answered() {
+        let mut log = log_with(1);
+        assert_eq!(log.append(b"a", &mut Tap::default(), &clock_at(1)), (batch(2), false));
+        assert_eq!(log.batch_due_at(1, millis(1)), Some(BATCH_INTERVAL));
+        log.batch_written(1, Some(Written::default()), 4, millis(2));
+        let due = [2, 3].map(|waiting| log.batch_due_at(waiting, millis(2)));
+        assert_eq!(due, [Some(millis(2) + LINGER), Some(millis(2))]);
     }
 
-    /// The time at which the open batch is to be closed and sent. `None` if there is no open batch, or too
-    /// many are in flight.
-    pub(super) fn batch_due_at(&self) -> Option<Duration> {
-        let Log { open, closed, closed_at, expected, durable_at, .. } = &self.log;
-        open.as_ref()?;
-        match closed.len() {
-            0 if self.answers.len() >= *expected => Some(self.now),
-            0 => Some(*durable_at + LINGER),
-            1..IN_FLIGHT_MAX => Some(*closed_at + BATCH_INTERVAL),
-            _ => None,
-        }
+    #[test]
+    fn only_so_many_batches_are_in_flight() {
+        let mut log = log_with(IN_FLIGHT_MAX + 1);
+        log.batch_written(1, Some(Written::default()), 0, millis(1));
+        assert_eq!(puts(&mut log, false), [IN_FLIGHT_MAX as u64 + 1]);
     }
 
-    /// Starts the puts of the head and of batches that are due.
-    pub(super) fn drive_log(&mut self, cores: &mut impl Cores, is_tick: bool) {
-        if self.log.head_put.take_due(is_tick) {
-            let mut bytes = self.log.head_steps.clone();
-            record::encode_head(self.log.head, &mut bytes);
-            self.start(cores, self.names.head(), Write::Put(Content::string(bytes, None)), Purpose::Head);
-        }
-        if self.batch_due_at().is_some_and(|at| self.now >= at) {
-            self.close_batch(false);
-        }
-        for nth in 0..self.log.closed.len().min(IN_FLIGHT_MAX) {
-            let Batch { slot, bytes, put, .. } = &mut self.log.closed[nth];
-            if put.take_due(is_tick) {
-                let (name, content) =
-                    (self.names.slot(slot.segment, slot.index), Content::string(bytes.clone(), None));
-                self.start(
-                    cores,
-                    name,
-                    Write::Put(content),
-                    Purpose::Batch(self.log.durable + 1 + nth as u64),
-                );
-            }
-        }
-    }
-
-    pub(super) fn head_written(&mut self, written: Option<Written>) {
-        self.log.head_put = self.log.put_ended(written);
-        if self.log.head_put == Put::Stored {
-            (self.log.is_stored, self.recovery) = (true, None);
-        }
-    }
-
-    pub(super) fn batch_written(&mut self, number: BatchNumber, written: Option<Written>) {
-        let log = &mut self.log;
-        let Some(nth) = number.checked_sub(log.durable + 1).map(|nth| nth as usize) else { return };
-        Branch::BatchFailed.reached_if(written.is_none());
-        assert!(log.closed[nth].put == Put::Sent, "a batch has one put at a time");
-        log.closed[nth].put = log.put_ended(written);
-        if mutants::on(Mutant::BatchPastGap) && log.closed[nth].put == Put::Stored {
-            log.closed.range_mut(..nth).for_each(|batch| batch.put = Put::Stored);
-        }
-        while let Some(batch) = log.closed.pop_front_if(|batch| batch.put == Put::Stored) {
-            log.longest_wait = log.longest_wait.max(batch.opened_at.map(|at| self.now.saturating_sub(at)));
-            log.durable += 1;
-            (log.durable_at, log.expected) = (self.now, self.answers.len() * 3 / 4);
-        }
-        self.due.extend(self.postponed.drain(..));
-    }
-
-    /// Deletes some of the batches of trimmed segments, which hold values that clients may have
-    /// deleted. The log must be empty. A later batch is put to its slot after the deletion.
-    pub(super) fn clear_slots(&mut self, cores: &mut impl Cores) {
-        const AT_ONCE: u64 = 16;
-        let used = self.log.head.slots_used;
-        self.log.head.slots_used = if self.is_closing { 0 } else { used.saturating_sub(AT_ONCE) };
-        for index in self.log.head.slots_used..used {
-            (0..2).for_each(|segment| self.delete(cores, self.names.slot(segment, index)));
-        }
+    #[test]
+    fn a_trimmed_log_is_idle_once_its_head_is_stored_and_its_slots_are_cleared() {
+        let mut log = log_with(0);
+        log.close_batch(true, &mut Tap::default(), &clock_at(0));
+        puts(&mut log, false);
+        log.batch_written(1, Some(Written::default()), 0, millis(1));
+        log.trim(Position::default());
+        assert!(log.take_head_put(false).is_some() && !log.is_head_stored());
+        log.head_written(Some(Written::default()));
+        assert_eq!((log.first_segment(), log.is_idle()), (1, false));
+        assert_eq!((log.take_used_slots(false).count(), log.is_idle()), (2, true));
     }
 }

@@ -13,57 +13,84 @@
 //! Requests and the outcomes of register operations both arrive as [`Event`]s, which
 //! [`Transactions::handle`] takes as far as it can at once. [`Transactions::turn`] sends what has
 //! come together since the last turn.
+//!
+//! Each group of fields has an owner, which takes events and returns decisions. [`Transactions`] only passes these on:
+//! here for events and turns, in `execution.rs` along the way of a transaction, and in `durability.rs` around the log.
+//!
+//! | Owner | Decides |
+//! |---|---|
+//! | `Gate`, `Barriers` | whether a transaction may begin, and when a flush or listing may go on |
+//! | `Locks` | which transaction runs or gives up, with a `LockQueue` for each key and an `ExpiryView` for each transaction |
+//! | `WorkingSet` | which keys are pinned. An `Entry` decides when its key is loaded, and its `Steps` how it is put |
+//! | `Stager` | the form in which each change of a `Commit` is stored |
+//! | `Releases` | when changes reach their entries, and locks pass on |
+//! | `Log` | when a batch is sent, and when it is durable |
+//! | `Answers` | when an answer may leave |
+//! | `Checkpoints` | when keys are put, and when the log is trimmed |
+//! | `Tap` | which changes the spool gets |
+//! | `Recovery` | which batches of the predecessor count |
+//! | `Walks` | which logged keys a listing gets |
+//! | `Clock` | which timeouts have run out |
 
 mod answers;
-mod apply;
 mod barriers;
+mod caller;
 mod checkpoint;
+mod clock;
 mod closing;
 mod commit;
+mod durability;
+mod earlier;
+mod entry;
+mod execution;
 mod exit;
 mod expiry;
-mod invariants;
+mod lock_queue;
 mod locks;
 mod log;
 pub mod names;
 mod operations;
-mod optional;
+mod reads;
 pub mod record;
 mod recovery;
+mod release;
 mod scan_order;
+mod steps;
 pub mod tap;
+#[cfg(test)]
+mod testing;
 mod unapplied;
 mod working_set;
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hashbrown::HashMap;
-use smallvec::SmallVec;
+use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Incarnation, Key, PartitionId, Row, UnixMillis};
 
-use self::answers::{Answers, Seen};
+use self::answers::{Answers, Seen, Waiting};
 use self::barriers::Barriers;
-use self::checkpoint::{Checkpoint, Segment};
+use self::caller::Caller;
+use self::checkpoint::Checkpoints;
+use self::clock::Clock;
+use self::closing::Gate;
 pub use self::commit::KeyChange;
-use self::commit::{Commit, Unlock};
+use self::commit::Stager;
 pub use self::expiry::ExpiryTimes;
-use self::expiry::SeenExpiries;
+use self::locks::Locks;
 use self::log::Log;
 use self::names::Names;
 pub use self::operations::OperationResult;
+use self::operations::{Operations, Purpose};
+use self::record::Position;
 use self::recovery::Recovery;
-use self::tap::Tap;
-use self::unapplied::Walk;
+use self::release::Releases;
+use self::tap::{Awaited, Taken, Tap};
+use self::unapplied::Walks;
 pub use self::unapplied::{Changes, KeyState, LoggedKey, Selection, Unapplied, UnappliedDone};
-use self::working_set::{EntryId, Rank, WorkingSet};
-use crate::key_queue::Queued;
+use self::working_set::WorkingSet;
 use crate::op::{Busy, CommitError, Need, OpError, Versions, WriteOp};
 use crate::{Core, FlushDone, Tuning};
-
-/// How often deadlines are checked and failed puts repeated, while anything is under way.
-const TICK: Duration = Duration::from_millis(20);
 
 /// Gives access to the core that serves a partition.
 pub trait Cores {
@@ -211,100 +238,31 @@ impl Default for LogLimits {
     }
 }
 
-/// A transaction that has not released its locks yet.
-struct Transaction {
-    /// The keys that it holds or waits for. It is in the queue of each, and holds all unless it is
-    /// [`Phase::Locking`].
-    keys: SmallVec<[EntryId; 4]>,
-    /// See [`Lock::optional`]. Empty once it has begun to run.
-    optional: Option<Vec<Key>>,
-    need: Need,
-    /// The size of the values that were read from the workers for it, in bytes.
-    loaded_bytes: usize,
-    /// The time by which it judges expiry, fixed when it begins to run.
-    wall: Option<UnixMillis>,
-    /// Keys that it was shown as absent because they had expired.
-    expired: Vec<Key>,
-    expiries: SeenExpiries,
-    seen: Seen,
-    deadline: Duration,
-    phase: Phase,
-    caller: Caller,
-}
-
-enum Phase {
-    /// Holds the keys before index `from`, waits for `missing` of the others, and has yet to queue
-    /// at the `rest`.
-    Locking { from: usize, missing: usize, rest: std::vec::IntoIter<Key>, rank: Rank },
-    /// The transaction holds its locks, and the caller computes its changes.
-    Running,
-    /// Waits for the puts that have to precede its entry in the log, or that take its place.
-    Committing(Box<Commit>),
-    /// Is in the log, and keeps its key until a put has given the version a real ballot.
-    Applying,
-}
-
-/// The caller that waits for a transaction.
-enum Caller {
-    Nobody,
-    Lock(Granted),
-    Commit(Committed),
-    /// An operation that found its key pinned, and runs as a transaction.
-    Single(Box<Queued>),
-}
-
 /// The state machine of all transactions of a shard: their locks, the working set, the write-ahead log and its
 /// checkpoints. The module's documentation describes how these work together.
+///
+/// Invariant: no transaction is open until the previous frontend's log has been taken over.
 pub struct Transactions {
-    me: Incarnation,
-    /// Every key that is locked or logged lies in its partitions.
-    names: Names,
-    tuning: Tuning,
-    limits: LogLimits,
-    inbox: Inbox,
-    now: Duration,
-    /// The time by which keys expire.
-    wall: UnixMillis,
-    /// The time for the archive, which goes on while expiry is suspended.
-    time_of_day: UnixMillis,
-    /// The value of `wall` when an observer without locks last judged expiry.
-    observed_at: UnixMillis,
-    next_tick: Duration,
-    /// [`Core::overtime`] of the log's partition, as of the last tick.
-    log_overtime: Duration,
-    /// Whether the cores do, as of the last tick. If not, reads need not lock the log's core.
+    /// The partition that holds the log.
+    partition: PartitionId,
+    /// See [`LogLimits::slice_keys`].
+    slice_keys: usize,
+    /// Whether the cores use leases, as of the last tick. If not, reads need not lock the log's core.
     uses_leases: bool,
-    entries: WorkingSet,
-    open: HashMap<TransactionId, Transaction>,
-    /// Entries whose state has changed during this event.
-    due: VecDeque<EntryId>,
-    /// Entries to look at again when a batch becomes durable, or at the next tick.
-    postponed: Vec<EntryId>,
-    /// Large transactions that go on with their next slice of keys in the next turn.
-    sliced: Vec<TransactionId>,
-    unlocking: Vec<Unlock>,
-    /// The walks over the logged keys that go on in the next turn.
-    walks: VecDeque<Walk>,
-    /// Numbers single operations, parts and rounds of probes.
-    last_own_id: u64,
-    /// `None` once the previous frontend's log has been taken over. No transaction is open until then.
-    recovery: Option<Recovery>,
-    log: Log,
-    /// The open segment. It has the slot of the open batch.
-    segment: Segment,
-    checkpoint: Option<Checkpoint>,
-    /// The last argument of [`Self::limit_checkpoints`].
-    checkpoint_window: Option<f64>,
-    /// The last argument of [`Self::use_holders`].
-    workers_know_holders: bool,
-    answers: Answers,
+    clock: Clock,
+    operations: Operations,
+    gate: Gate,
     barriers: Barriers,
-    /// Present while the spool has readers: the archive, or second sites.
-    tap: Option<Tap>,
-    /// The last argument of [`Self::want_tap`].
-    wants_tap: bool,
-    /// See [`Self::close`]. It is never reset.
-    is_closing: bool,
+    locks: Locks,
+    entries: WorkingSet,
+    stager: Stager,
+    releases: Releases,
+    log: Log,
+    answers: Answers,
+    checkpoints: Checkpoints,
+    tap: Tap,
+    recovery: Recovery,
+    walks: Walks,
 }
 
 impl Transactions {
@@ -312,94 +270,132 @@ impl Transactions {
     /// [`Self::is_ready`].
     pub fn new(me: Incarnation, names: Names, tuning: &Tuning, limits: LogLimits, inbox: Inbox) -> Self {
         Self {
-            me,
-            names,
-            tuning: tuning.clone(),
-            limits,
-            inbox,
-            now: Duration::ZERO,
-            wall: UnixMillis(0),
-            time_of_day: UnixMillis(0),
-            observed_at: UnixMillis(0),
-            next_tick: Duration::ZERO,
-            log_overtime: Duration::ZERO,
+            partition: names.partition(),
+            slice_keys: limits.slice_keys,
             uses_leases: false,
-            entries: WorkingSet::default(),
-            open: HashMap::new(),
-            due: VecDeque::new(),
-            postponed: Vec::new(),
-            sliced: Vec::new(),
-            unlocking: Vec::new(),
-            walks: VecDeque::new(),
-            last_own_id: u64::MAX / 2,
-            recovery: Some(Recovery::new(names)),
-            log: Log::new(names),
-            segment: Segment::default(),
-            checkpoint: None,
-            checkpoint_window: None,
-            workers_know_holders: false,
-            answers: Answers::default(),
+            clock: Clock::new(tuning),
+            operations: Operations::new(inbox.clone()),
+            gate: Gate::new(names.partitions),
             barriers: Barriers::default(),
-            tap: None,
-            wants_tap: false,
-            is_closing: false,
+            locks: Locks::new(limits.slice_keys, tuning.quorum_grace),
+            entries: WorkingSet::default(),
+            stager: Stager::new(me, names, limits, Operations::new(inbox)),
+            releases: Releases::new(limits.slice_keys),
+            log: Log::new(names, limits.batch_max),
+            answers: Answers::new(tuning.hedge_after * 2),
+            checkpoints: Checkpoints::new(limits),
+            tap: Tap::default(),
+            recovery: Recovery::new(names),
+            walks: Walks::default(),
         }
     }
 
     /// Judges expiry by another time than the time of day, until the next call of [`Self::at`].
     pub fn expire_by(&mut self, wall: UnixMillis) {
-        self.wall = wall;
+        self.clock.expire_by(wall);
     }
 
     /// Says what time it is: `now` on a clock that never goes back, `wall` for expiry.
     pub fn at(&mut self, now: Duration, wall: UnixMillis) {
-        (self.now, self.wall, self.time_of_day) = (self.now.max(now), wall, wall);
+        self.clock.set(now, wall);
     }
 
     /// Handles an event. Free locks of keys in memory are granted before it returns. A turn must
     /// follow soon, unless [`Self::is_at_rest`].
     pub fn handle(&mut self, cores: &mut impl Cores, event: Event) {
-        let Some(event) = self.screen(cores, event) else { return };
+        let Some(event) = self.gate.screen(cores, event, self.clock.now()) else { return };
         match event {
             Event::Begin(lock) => self.admit(cores, lock),
             Event::BeginRead(lock) => self.begin_read(cores, lock),
-            Event::Extend(lock) => self.extend(cores, lock),
-            Event::Commit { id, changes, order, done } => match self.open.get_mut(&id) {
-                Some(transaction) => {
-                    transaction.caller = Caller::Commit(done);
-                    self.commit(cores, id, changes, order);
+            Event::Extend(lock @ Lock { id, .. }) => {
+                if let Some(transaction) = self.locks.extend(lock, self.clock.deadline()) {
+                    self.queue(cores, id, transaction);
                 }
-                None => done(Err(CommitError::Again)),
-            },
+            }
+            Event::Commit { id, changes, order, done } => self.commit(cores, id, changes, order, Some(done)),
             Event::Abort(id) => {
-                self.barriers.held_back.retain(|(_, lock)| lock.id != id);
-                self.barriers.paused.retain(|(_, lock)| lock.id != id);
+                self.barriers.abort(id);
                 self.finish(cores, id, Err(OpError::Busy(Busy::Key).into()));
             }
             Event::Write(op) => self.write_through_log(cores, op),
             Event::Parked(keys) => self.admit_parked(cores, keys),
-            Event::AwaitApplied(done) => self.await_applied(done),
-            Event::Unapplied(selection, done) => self.begin_walk(selection, done),
-            Event::ProveActive(done) => self.prove_active(cores, done),
+            Event::AwaitApplied(done) => {
+                self.barriers.await_applied(self.clock.deadline(), self.checkpoints.end(), done)
+            }
+            Event::Unapplied(selection, done) => {
+                self.walks.begin(selection, self.log.durable_position().batch, done)
+            }
+            Event::ProveActive(done) => {
+                let mut seen = Seen::default();
+                seen.add(self.partition, 0);
+                let done = |proven: Result<(), _>| done(proven.map_err(CommitError::refusal));
+                self.await_read(
+                    cores,
+                    Waiting::read(Caller::Commit(Box::new(done)), seen, self.clock.deadline()),
+                );
+            }
             Event::Peek(key, done) => done(self.peek(&key).ok_or(())),
-            Event::Pause(done) => self.pause(done),
-            Event::Resume => self.resume(),
+            Event::Pause(done) => self.barriers.pause(self.clock.deadline(), done),
+            Event::Resume => self.barriers.resume(),
             Event::Ended(outcome) => self.operation_ended(cores, outcome),
         }
         self.advance_due(cores);
     }
 
+    fn operation_ended(
+        &mut self,
+        cores: &mut impl Cores,
+        OperationResult { purpose, result, row }: OperationResult,
+    ) {
+        let (result, now) = (result.map(|written| *written), self.clock.now());
+        match purpose {
+            Purpose::Recovery(key) => self.recovery.read_ended(key, result.map(|_| row)),
+            Purpose::Head => self.log.head_written(result.ok()),
+            Purpose::Batch(number) => {
+                self.log.batch_written(number, result.ok(), self.answers.len(), now);
+                self.entries.wake_postponed();
+            }
+            Purpose::Load(at) => {
+                let bytes = self.entries.wake(at).load_ended(result.map(|_| row), now);
+                if let Some(id) = self.entries[at].queue.first()
+                    && let Some(error) = self.locks.loaded(cores, id, bytes)
+                {
+                    self.finish(cores, id, Err(error.into()));
+                }
+            }
+            Purpose::Commit(id) | Purpose::Pages(id) => {
+                let Some(mut commit) = self.locks.resume_commit(id) else { return };
+                if let Purpose::Pages(_) = purpose {
+                    commit.pages_written(row)
+                } else {
+                    commit.put_ended(result)
+                }
+                self.advance_commit(cores, id, commit);
+            }
+            Purpose::Apply(at, work) => {
+                if self.entries.wake(at).work_ended(work, result.ok(), row, now) {
+                    // No later segment has a step that the marker voids.
+                    self.checkpoints.keep([names::exit_marker(&self.entries[at].key)], []);
+                    self.checkpoints.grow(0, now);
+                }
+            }
+            Purpose::Probe(round) => {
+                let probe = &mut |of, round| self.operations.probe(cores, of, round);
+                self.answers
+                    .probed(round, result.is_ok(), probe)
+                    .into_iter()
+                    .for_each(|read| read.fail(cores));
+            }
+            Purpose::Cleanup => {}
+        }
+    }
+
     /// Sends the open batch and the probes, gives the answers that are due, and does a bounded
     /// amount of background work.
     pub fn turn(&mut self, cores: &mut impl Cores) {
-        let is_tick = self.now >= self.next_tick;
+        let is_tick = self.clock.now() >= self.clock.next_tick();
         if is_tick {
-            self.next_tick = self.now + TICK;
-            let log = self.names.partition();
-            (self.log_overtime, self.uses_leases) =
-                cores.with(log, |core| (core.overtime(log), core.lease.is_some()));
-            self.expire_transactions(cores);
-            self.due.extend(self.postponed.drain(..));
+            self.tick(cores);
         }
         self.drive_recovery(cores, is_tick);
         self.admit_held_back(cores, is_tick);
@@ -407,68 +403,217 @@ impl Transactions {
         self.advance_due(cores);
         self.drive_tap();
         self.drive_checkpoint(cores, is_tick);
-        self.drive_walks();
+        let log =
+            (self.log.first_segment(), self.releases.complete_position(self.log.durable_position()).batch);
+        self.walks.advance(&self.entries, log, self.slice_keys, |caller, seen| {
+            self.answers.await_batch(Waiting::read(caller, seen, self.clock.deadline()))
+        });
         self.drive_answers(cores, is_tick);
         self.drive_log(cores, is_tick);
-        self.answer_barriers();
+        self.barriers.answer(self.entries.has_flushable(), self.overdue_by());
+    }
+
+    /// Ends the transactions that have waited past their deadline, and has failed puts of keys repeated.
+    fn tick(&mut self, cores: &mut impl Cores) {
+        cores.with(self.partition, |core| {
+            self.clock.tick(core.overtime(self.partition));
+            self.uses_leases = core.lease.is_some();
+        });
+        for id in self.locks.late(self.clock.now()) {
+            if let Some(error) = self.locks.check_deadline(cores, &self.entries, id, &self.clock) {
+                self.finish(cores, id, Err(error.into()));
+            }
+        }
+        self.entries.wake_postponed();
+    }
+
+    fn continue_large(&mut self, cores: &mut impl Cores) {
+        self.releases.resume(&mut self.entries, &mut self.checkpoints);
+        for id in self.locks.take_sliced() {
+            if let Some(transaction) = self.locks.take_locking(id) {
+                self.queue(cores, id, transaction);
+            } else if let Some(commit) = self.locks.resume_commit(id) {
+                self.advance_commit(cores, id, commit);
+            }
+        }
     }
 
     /// When a turn is due even without events. `None`: nothing is under way.
     pub fn next_timer(&self) -> Option<Duration> {
-        let has_slices = !self.sliced.is_empty() || !self.unlocking.is_empty() || !self.walks.is_empty();
-        if has_slices || self.checkpoint_can_go_on() {
-            return Some(self.now);
+        let (now, next_tick) = (self.clock.now(), self.clock.next_tick());
+        let has_slices = self.locks.has_sliced() || !self.releases.is_empty() || !self.walks.is_empty();
+        if has_slices || self.checkpoints.can_go_on(self.conditions()) {
+            return Some(now);
         }
-        let is_idle = self.is_at_rest() && self.open.is_empty();
-        (!is_idle).then(|| self.batch_due_at().map_or(self.next_tick, |at| at.min(self.next_tick)))
+        let is_idle = self.is_at_rest() && self.locks.len() == 0;
+        (!is_idle)
+            .then(|| self.log.batch_due_at(self.answers.len(), now).map_or(next_tick, |at| at.min(next_tick)))
     }
 
     /// Whether a turn would find nothing to do. Reads that hold no locks may be running.
     pub fn is_at_rest(&self) -> bool {
         self.is_ready()
             && self.entries.is_empty()
-            && self.checkpoint.is_none()
-            && self.segment.is_empty()
+            && self.checkpoints.end().is_none()
             && self.log.is_idle()
-            && self.answers.is_idle()
+            && self.answers.len() == 0
             && self.walks.is_empty()
             && self.barriers.is_idle()
     }
 
     /// Roughly the number of transactions that have not been answered.
     pub fn in_flight(&self) -> usize {
-        self.open.len() + self.answers.len() + self.barriers.held_back.len() + self.barriers.paused.len()
+        self.locks.len() + self.answers.len() + self.barriers.len()
     }
 
-    fn continue_large(&mut self, cores: &mut impl Cores) {
-        for unlock in std::mem::take(&mut self.unlocking) {
-            self.unlock(unlock);
+    /// Whether the previous frontend's log has been taken over, so that clients may be served.
+    pub fn is_ready(&self) -> bool {
+        self.log.is_stored()
+    }
+
+    /// Whether damage keeps the previous frontend's log from being taken over. Waiting does not cure that.
+    pub fn is_log_damaged(&self) -> bool {
+        self.recovery.is_damaged()
+    }
+
+    /// Whether the next transaction can be expected to become durable.
+    pub fn is_log_up(&self, cores: &mut impl Cores) -> bool {
+        self.log.is_up(cores)
+    }
+
+    /// Returns the longest time from a batch's first transaction until it was durable, among the batches that have
+    /// become so since the last call.
+    pub fn take_log_wait(&mut self) -> Option<Duration> {
+        self.log.take_longest_wait()
+    }
+
+    /// Starts to close the log: no more transactions begin, and checkpoints empty it. The caller must run a
+    /// turn of the transactions soon afterwards.
+    pub fn close(&mut self) {
+        self.gate.close();
+    }
+
+    /// Whether closing has finished: the stored log names no key, and this frontend will never add one.
+    pub fn is_closed(&self) -> bool {
+        // A key stays pinned until the head that trims its last segment is on a quorum.
+        let is_empty = self.entries.is_empty() && self.checkpoints.end().is_none()
+            || mutants::on(Mutant::CloseUntrimmed)
+                && self.entries.iter().all(|(_, key)| key.steps.is_empty())
+            || mutants::on(Mutant::CloseUnapplied);
+        let is_recovered = self.is_ready() || mutants::on(Mutant::CloseUnrecovered);
+        self.gate.is_closing() && is_recovered && is_empty && self.in_flight() == 0
+    }
+
+    /// Says whether all workers keep a body for its [holder](tercet_common::body::Holder). They are taken not to at the
+    /// start.
+    pub fn use_holders(&mut self, workers_know_them: bool) {
+        self.stager.use_holders(earlier::WorkersKnowHolders(workers_know_them));
+    }
+
+    /// Whether a transaction that has the key's lock could use its whole value without asking a worker.
+    pub fn is_in_memory(&self, cores: &mut impl Cores, key: &Key) -> bool {
+        match self.entries.find(key) {
+            Some(at) => self.entries[at].satisfies(Need::Whole, self.clock.wall()),
+            None => cores
+                .with(key.partition(), |core| core.is_settled(key).then(|| core.peek(key, false))?)
+                .is_some_and(|row| entry::suffices(row.as_ref(), Need::Whole, self.clock.wall())),
         }
-        for id in std::mem::take(&mut self.sliced) {
-            match self.open.get(&id).map(|transaction| &transaction.phase) {
-                Some(Phase::Locking { .. }) => self.join_queues(cores, id),
-                Some(Phase::Committing(_)) => self.continue_commit(cores, id),
-                _ => {}
-            }
+    }
+
+    /// Returns the times by which an observer without locks, such as a listing, judges expiry. From here on,
+    /// no transaction is given a key that has expired by that moment, so only the keys that are held already
+    /// can still be renewed.
+    pub fn observe_expiry(&mut self) -> ExpiryTimes {
+        self.clock.observe(self.locks.times())
+    }
+
+    /// The versions that have expired since a running transaction was shown them, in no particular order.
+    pub fn held_past_expiry(&self) -> impl Iterator<Item = &Arc<Row>> {
+        self.locks.outlived(self.clock.wall())
+    }
+
+    /// The time of the running transaction that holds this key, if there is one.
+    pub fn holder_time(&self, key: &Key) -> Option<UnixMillis> {
+        self.locks.time_of_holder(&self.entries[self.entries.find(key)?])
+    }
+
+    /// How far checkpoints are behind, from 0 to 1. Bulk writers should have stopped at 1, which leaves
+    /// room for the others before all new transactions are held back.
+    pub fn debt(&self) -> f64 {
+        if self.log.has_failed() { 0.0 } else { self.checkpoints.debt() }
+    }
+
+    /// Returns the number of keys whose puts the running checkpoint has yet to begin.
+    pub fn checkpoint_keys_left(&self) -> usize {
+        self.checkpoints.keys_left()
+    }
+
+    /// Sets the scheduler's window for checkpoints. `None`, as at the start, lets them go as fast as they can.
+    pub fn limit_checkpoints(&mut self, window: Option<f64>) {
+        self.checkpoints.limit(window);
+    }
+
+    /// Says that there is an archive. Call it before the first turn.
+    pub fn open_tap(&mut self) {
+        self.tap = Tap::open(false);
+    }
+
+    /// Keeps the tap open if the predecessor had one, so that its readers miss no write. Call it before the first
+    /// turn.
+    pub fn inherit_tap(&mut self) {
+        self.tap = Tap::open(true);
+    }
+
+    /// Asks for the tap to be opened or closed, and returns whether it is open. Writes that are under way when it
+    /// opens may still bypass it. A turn must follow soon.
+    pub fn want_tap(&mut self, is_wanted: bool) -> bool {
+        self.tap.want(is_wanted);
+        self.log.complete_after().is_some()
+    }
+
+    /// Whether single writes have to go through the log: see [`tap::covers`].
+    pub fn has_tap(&self) -> bool {
+        self.tap.is_open()
+    }
+
+    /// The batches that have become durable since the last call. `None` until the log is sealed.
+    pub fn take_tapped(&mut self) -> Option<Taken> {
+        self.tap.take(
+            self.log.complete_after()?,
+            self.log.durable_position(),
+            self.locks.times(),
+            &self.clock,
+        )
+    }
+
+    /// Lets the log be trimmed up to a batch that was taken. Any call counts as progress of a checkpoint
+    /// that waits for one. A turn must follow soon.
+    pub fn release_tapped(&mut self, upto: Position) {
+        self.checkpoints.releasing(self.conditions());
+        self.tap.release(upto);
+    }
+
+    /// Whether the running checkpoint needs durable batches to be taken and released.
+    pub fn awaits_release(&self) -> bool {
+        self.awaited_release().is_some()
+    }
+
+    /// Says what the running checkpoint waits for, if it [awaits a release](Self::awaits_release).
+    pub fn awaited_release(&self) -> Option<Awaited> {
+        self.checkpoints.awaited_release(self.conditions(), self.debt())
+    }
+
+    /// Panics if an invariant of the transactions' state is broken. The check visits every pinned key, so it
+    /// is meant for tests.
+    pub fn check_invariants(&self, cores: &mut impl Cores) {
+        assert!(self.is_ready() || self.locks.len() == 0);
+        self.log.check_invariants(self.checkpoints.check_invariants(&self.entries));
+        self.answers.check_invariants();
+        self.entries.check_invariants(cores);
+        self.locks.check_invariants(&self.entries);
+        for (_, entry) in self.entries.iter() {
+            assert!(self.gate.covers(&entry.key));
+            entry.steps.check_invariants(self.log.first_segment(), self.log.durable_position());
         }
-    }
-
-    /// Takes each changed entry a step further: applies its steps, grants its lock, or unpins it.
-    fn advance_due(&mut self, cores: &mut impl Cores) {
-        while let Some(id) = self.due.pop_front() {
-            if self.entries.contains(id) {
-                self.checkpoint_entry(cores, id);
-                self.grant(cores, id);
-            }
-        }
-    }
-
-    fn deadline(&self) -> Duration {
-        self.now + self.tuning.request_timeout
-    }
-
-    fn next_own_id(&mut self) -> u64 {
-        self.last_own_id += 1;
-        self.last_own_id
     }
 }

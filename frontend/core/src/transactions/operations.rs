@@ -9,18 +9,18 @@ use bytes::Bytes;
 use tercet_common::{Ballot, Body, BodyId, Content, DataType, Key, PartitionId, Row, UnixMillis};
 
 use super::log::BatchNumber;
-use super::record::Position;
+use super::steps::Work;
 use super::working_set::EntryId;
-use super::{Cores, Event, Inbox, TransactionId, Transactions, names};
+use super::{Cores, Event, Inbox, TransactionId, names};
 use crate::op::{Change, CommitError, Op, OpError, ReadLevel, ReadOp, Update, WriteOp, Written};
 use crate::{Packing, Waiter};
 
 /// The result of a read or put that the transactions have started in a core, together with its purpose.
 pub struct OperationResult {
-    purpose: Purpose,
-    result: Result<Box<Written>, CommitError>,
+    pub(super) purpose: Purpose,
+    pub(super) result: Result<Box<Written>, CommitError>,
     /// The version that a read found.
-    row: Option<Arc<Row>>,
+    pub(super) row: Option<Arc<Row>>,
 }
 
 pub(super) enum Purpose {
@@ -31,10 +31,7 @@ pub(super) enum Purpose {
     /// A put that this transaction's commit waits for: a seal, a holder, a part or a direct put of its key.
     Commit(TransactionId),
     Pages(TransactionId),
-    /// The put of a key's steps up to this position, or of the marker that voids them.
-    Apply(EntryId, Position),
-    ReadHolder(EntryId),
-    ReadMarker(EntryId),
+    Apply(EntryId, Work),
     /// A read that proves that this frontend is still active, for the round of probes with this id.
     Probe(u64),
     Cleanup,
@@ -173,19 +170,24 @@ impl Update for Operation {
     }
 }
 
-impl Transactions {
-    pub(super) fn start(&self, cores: &mut impl Cores, key: Key, write: Write, purpose: Purpose) {
-        cores.with(key.partition(), |core| core.submit_past_pin(self.operation(key, write, purpose)));
+/// Starts register operations, and has the result of each sent to the inbox.
+pub(super) struct Operations {
+    inbox: Inbox,
+}
+
+impl Operations {
+    pub(super) fn new(inbox: Inbox) -> Self {
+        Self { inbox }
     }
 
-    pub(super) fn operation(&self, key: Key, write: Write, purpose: Purpose) -> WriteOp {
+    pub(super) fn start(&self, cores: &mut impl Cores, key: Key, write: Write, purpose: Purpose) {
+        submit(cores, self.prepare(key, write, purpose, false));
+    }
+
+    /// Returns an operation for the caller to submit. With `is_upkeep`, it yields to those of clients.
+    pub(super) fn prepare(&self, key: Key, write: Write, purpose: Purpose, is_upkeep: bool) -> WriteOp {
         let blind =
             matches!(write, Write::Put(_) | Write::PutHeld { .. } | Write::Edit { base: Some(_), .. });
-        let is_upkeep = match purpose {
-            Purpose::Apply(at, _) => self.is_put_yielding(at),
-            Purpose::Cleanup => self.checkpoint_steps().is_some(),
-            _ => false,
-        };
         let inbox = self.inbox.clone();
         let update = Box::new(Operation { write, seen: None, is_refused: false, is_upkeep, purpose, inbox });
         WriteOp { key, blind, update }
@@ -205,8 +207,8 @@ impl Transactions {
     }
 
     /// Deletes a hidden key that is no longer needed. A failure costs only its space.
-    pub(super) fn delete(&self, cores: &mut impl Cores, name: Key) {
-        self.start(cores, name, Write::Put(Content::Tombstone), Purpose::Cleanup);
+    pub(super) fn delete(&self, cores: &mut impl Cores, name: Key, is_upkeep: bool) {
+        submit(cores, self.prepare(name, Write::Put(Content::Tombstone), Purpose::Cleanup, is_upkeep));
     }
 
     /// Starts a read whose success proves that the partition still belongs to this frontend. It is an
@@ -225,25 +227,9 @@ impl Transactions {
             core.submit(Op::Read(ReadOp { key, level: ReadLevel::Quorum, whole: false, done }));
         });
     }
+}
 
-    pub(super) fn operation_ended(
-        &mut self,
-        cores: &mut impl Cores,
-        OperationResult { purpose, result, row }: OperationResult,
-    ) {
-        let result = result.map(|written| *written);
-        match purpose {
-            Purpose::Recovery(key) => self.log_read(key, result.map(|_| row)),
-            Purpose::Head => self.head_written(result.ok()),
-            Purpose::Batch(number) => self.batch_written(number, result.ok()),
-            Purpose::Load(at) => self.loaded(cores, at, result.map(|_| row)),
-            Purpose::Commit(id) => self.commit_put_ended(cores, id, result),
-            Purpose::Apply(at, upto) => self.applied(at, upto, result),
-            Purpose::ReadHolder(at) => self.holder_read(at, result.map(|_| row)),
-            Purpose::ReadMarker(at) => self.marker_read(at, result.map(|_| row)),
-            Purpose::Probe(round) => self.probed(cores, round, result.is_ok()),
-            Purpose::Pages(id) => self.pages_written(cores, id, row),
-            Purpose::Cleanup => {}
-        }
-    }
+/// Submits an operation at once, although its key may be pinned.
+pub(super) fn submit(cores: &mut impl Cores, op: WriteOp) {
+    cores.with(op.key.partition(), |core| core.submit_past_pin(op));
 }

@@ -95,9 +95,7 @@ pub struct Stored {
 pub(super) struct ExitMarker {
     /// The position up to which the key's steps are known to be applied.
     pub(super) applied: Option<Position>,
-    /// A position and a ballot: the key's steps up to that position are applied if the key has a version at
-    /// or above that ballot.
-    pub(super) applying: Option<(Position, Ballot)>,
+    pub(super) applying: Option<super::earlier::AnnouncedExit>,
 }
 
 impl Redo {

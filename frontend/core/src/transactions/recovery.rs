@@ -10,15 +10,8 @@ use tercet_common::mutants::{self, Mutant};
 use tercet_common::value::Damaged;
 use tercet_common::{Key, Row};
 
-use super::exit::Marker;
-use super::log::Put;
 use super::names::Names;
-use super::operations::{Purpose, Write};
-use super::record::{self, Head, Position, Record, Redo, Slot, Stored};
-use super::tap::TappedChange;
-use super::unapplied::KeyState;
-use super::working_set::{Logged, LoggedStep};
-use super::{Cores, Transactions, tap};
+use super::record::{self, Head, Position, Record, Slot, Stored};
 use crate::op::{CommitError, OpError};
 use crate::rare::Branch;
 
@@ -26,6 +19,9 @@ use crate::rare::Branch;
 const READS_MIN: u64 = 2;
 const READS_MAX: u64 = 1_024;
 
+/// Decides which keys of the predecessor's log to read, and which of its batches count.
+///
+/// Invariant: a round of reads begins only when the last one has ended, and the log is handed out at most once.
 #[derive(Default)]
 pub(super) struct Recovery {
     names: Names,
@@ -40,6 +36,35 @@ pub(super) struct Recovery {
     is_damaged: bool,
 }
 
+/// The next thing that the caller must do for a recovery.
+pub(super) enum RecoveryAction {
+    /// Read these keys, and tell [`Recovery::read_ended`] of each.
+    Read(Vec<Key>),
+    /// Bring the steps of this log into the working set, and seal it.
+    Replay(FoundLog),
+}
+
+/// The part of a predecessor's log that counts.
+pub(super) struct FoundLog {
+    /// The predecessor's head, except that it seals all of `batches`.
+    pub(super) head: Head,
+    /// The steps that the head has itself. See [`super::earlier::steps_in_head`].
+    pub(super) head_steps: Vec<Record>,
+    /// The batches in order. The steps of a part stand ahead of the record that names it.
+    pub(super) batches: Vec<Stored>,
+}
+
+/// Returns the head with which a frontend continues a log of this `head`. `epoch` is that of the log's partition. Each
+/// claim raises it, which makes the tenure unique even where there was no head.
+pub(super) fn next_head(head: Head, epoch: u64, has_tap: bool) -> Head {
+    let complete_after = match has_tap {
+        // No tenure in between has stored a head, so none has served.
+        true => head.complete_after.or(Some(Position { tenure: head.tenure + 1, batch: 0 })),
+        false => head.complete_after.filter(|_| mutants::on(Mutant::ArchiveGapUnmarked)),
+    };
+    Head { tenure: epoch.max(head.tenure + 1), complete_after, ..head }
+}
+
 /// Why the log cannot be replayed yet.
 enum Obstacle {
     Unread(Vec<Key>),
@@ -52,6 +77,65 @@ type Extent = (Head, Vec<Slot>, Slot);
 impl Recovery {
     pub(super) fn new(names: Names) -> Self {
         Self { names, ..Self::default() }
+    }
+
+    /// Whether damage keeps the log from being taken over.
+    pub(super) fn is_damaged(&self) -> bool {
+        self.is_damaged
+    }
+
+    /// Returns the next action, if one is due. A failed read is repeated only at a tick.
+    pub(super) fn advance(&mut self, is_tick: bool) -> Option<RecoveryAction> {
+        if self.has_read_all || self.reading > 0 || self.has_failed && !is_tick {
+            return None;
+        }
+        match self.extent() {
+            Err(Obstacle::Unread(mut keys)) => {
+                keys.retain(|key| !self.read.contains_key(key));
+                (self.reading, self.has_failed) = (keys.len(), false);
+                Some(RecoveryAction::Read(keys))
+            }
+            Err(Obstacle::Damaged) => {
+                tracing::error!(
+                    "the transaction log is damaged, or from a newer release; no client is served"
+                );
+                (self.has_read_all, self.is_damaged) = (true, true);
+                None
+            }
+            Ok((head, slots, own_from)) => {
+                let slots_used = slots.iter().map(|slot| slot.index + 1).fold(head.slots_used, u64::max);
+                let head_steps = self.take_steps(&self.names.head());
+                let batches = slots.into_iter().map(|slot| self.take_batch(slot)).collect();
+                *self = Self { has_read_all: true, ..Self::default() };
+                let head = Head { own_from, slots_used, ..head };
+                Some(RecoveryAction::Replay(FoundLog { head, head_steps, batches }))
+            }
+        }
+    }
+
+    pub(super) fn read_ended(&mut self, key: Key, row: Result<Option<Arc<Row>>, CommitError>) {
+        self.reading -= 1;
+        self.has_failed |= row.is_err();
+        self.is_damaged |= matches!(row, Err(CommitError::Failed(OpError::Damaged)));
+        if let Ok(row) = row {
+            self.read.insert(key, row.map(|row| record::decode(row.content.inline_data())).transpose());
+        }
+    }
+
+    fn take_batch(&mut self, slot: Slot) -> Stored {
+        let (batch, mut records) = (self.take(&self.names.slot(slot.segment, slot.index)), Vec::new());
+        for record in batch.records {
+            if let Record::Part(name) = &record {
+                Branch::RecoveredPart.reached();
+                records.extend(self.take_steps(name));
+            }
+            records.push(record);
+        }
+        Stored { records, ..batch }
+    }
+
+    fn take_steps(&mut self, key: &Key) -> Vec<Record> {
+        self.take(key).records.into_iter().filter(|record| matches!(record, Record::Step { .. })).collect()
     }
 
     fn get(&self, key: &Key) -> Result<Option<&Stored>, Obstacle> {
@@ -107,145 +191,62 @@ impl Recovery {
     }
 }
 
-impl Transactions {
-    /// Whether the previous frontend's log has been taken over, so that clients may be served.
-    pub fn is_ready(&self) -> bool {
-        self.recovery.is_none()
-    }
+#[cfg(test)]
+mod tests {
+    use tercet_common::{Content, UnixMillis};
 
-    /// Whether damage keeps the previous frontend's log from being taken over. Waiting does not cure that.
-    pub fn is_log_damaged(&self) -> bool {
-        self.recovery.as_ref().is_some_and(|recovery| recovery.is_damaged)
-    }
+    use super::super::testing::{key, row};
+    use super::*;
 
-    pub(super) fn drive_recovery(&mut self, cores: &mut impl Cores, is_tick: bool) {
-        let is_due = |recovery: &mut Recovery| {
-            !recovery.has_read_all && recovery.reading == 0 && (is_tick || !recovery.has_failed)
-        };
-        let Some(mut recovery) = self.recovery.take_if(is_due) else { return };
-        match recovery.extent() {
-            Err(Obstacle::Unread(mut keys)) => {
-                keys.retain(|key| !recovery.read.contains_key(key));
-                (recovery.reading, recovery.has_failed) = (keys.len(), false);
-                for key in keys {
-                    self.start(cores, key.clone(), Write::Nothing { whole: true }, Purpose::Recovery(key));
-                }
-            }
-            Err(Obstacle::Damaged) => {
-                tracing::error!(
-                    "the transaction log is damaged, or from a newer release; no client is served"
-                );
-                (recovery.has_read_all, recovery.is_damaged) = (true, true);
-            }
-            Ok(extent) => {
-                self.replay(cores, &mut recovery, extent);
-                (recovery.has_read_all, recovery.is_damaged) = (true, false);
-            }
+    /// Recovers a log whose head is of tenure 2 and seals `sealed` slots. Its slots have batches of these tenures.
+    fn recover(sealed: u64, tenures: &[Option<u64>]) -> (Recovery, Option<FoundLog>) {
+        let (names, own_from) = (Names::UNSHARDED, Slot { segment: 0, index: sealed });
+        let mut stored = HashMap::<Key, Vec<u8>>::new();
+        record::encode_head(
+            Head { tenure: 2, own_from, ..Head::default() },
+            stored.entry(names.head()).or_default(),
+        );
+        for (index, tenure) in (0..).zip(tenures).filter_map(|(index, tenure)| Some((index, (*tenure)?))) {
+            let (position, bytes) =
+                (Position { tenure, batch: index + 1 }, stored.entry(names.slot(0, index)));
+            record::encode_batch(position, 0, false, UnixMillis(0), bytes.or_default());
         }
-        self.recovery = Some(recovery);
-    }
-
-    pub(super) fn log_read(&mut self, key: Key, row: Result<Option<Arc<Row>>, CommitError>) {
-        let Some(recovery) = &mut self.recovery else { return };
-        recovery.reading -= 1;
-        recovery.has_failed |= row.is_err();
-        recovery.is_damaged |= matches!(row, Err(CommitError::Failed(OpError::Damaged)));
-        if let Ok(row) = row {
-            recovery.read.insert(key, row.map(|row| record::decode(row.content.inline_data())).transpose());
+        let mut recovery = Recovery::new(names);
+        loop {
+            let keys = match recovery.advance(false) {
+                Some(RecoveryAction::Read(keys)) => keys,
+                Some(RecoveryAction::Replay(found)) => return (recovery, Some(found)),
+                None => return (recovery, None),
+            };
+            for name in keys {
+                let content = stored.remove(&name).map(|bytes| Content::string(bytes, None));
+                let found = content.map(|content| Arc::new(Row { content, ..Row::clone(&row("any", None)) }));
+                recovery.read_ended(name, Ok(found));
+            }
         }
     }
 
-    /// Brings the steps into the working set, as if they had just been committed.
-    fn replay(&mut self, cores: &mut impl Cores, recovery: &mut Recovery, (head, slots, gap): Extent) {
-        self.segment.number = head.first_segment;
-        self.log.head.complete_after = head.complete_after;
-        self.tap.take_if(|tap| tap.is_inherited && head.complete_after.is_none());
-        self.wants_tap = self.tap.is_some();
-        for record in recovery.take(&self.names.head()).records {
-            if let Record::Step { key, redo, .. } = &record {
-                redo.encode(key, None, &mut self.log.head_steps);
-            }
-            self.replay_step(cores, record, Position::default());
+    #[test]
+    fn the_batches_count_up_to_a_gap_or_an_unsealed_one_of_another_tenure() {
+        for end in [None, Some(1)] {
+            let (mut recovery, found) = recover(1, &[Some(1), Some(2), Some(2), end, Some(2)]);
+            let FoundLog { head, batches, .. } = found.unwrap();
+            assert_eq!((batches.len(), head.own_from.index, head.slots_used), (3, 3, 3));
+            assert!(recovery.advance(true).is_none() && !recovery.is_damaged());
         }
-        for slot in &slots {
-            let Stored { records, position, ends_segment, time, .. } =
-                recovery.take(&self.names.slot(slot.segment, slot.index));
-            for record in records {
-                if let Record::Part(name) = record {
-                    recovery
-                        .take(&name)
-                        .records
-                        .into_iter()
-                        .for_each(|step| self.replay_step(cores, step, position));
-                    Branch::RecoveredPart.reached();
-                    self.segment.hidden_keys.push(name);
-                } else {
-                    self.replay_step(cores, record, position);
-                }
-            }
-            self.segment.grow(0, self.now);
-            if let Some(tap) = &mut self.tap {
-                tap.close_batch(position, time);
-            }
-            if ends_segment {
-                Branch::RecoveredTwoSegments.reached();
-                self.begin_checkpoint(0);
-            }
-        }
-        Branch::LogTakenOver.reached();
-        // Each claim raises the epoch, which makes the tenure unique even where there was no head.
-        let epoch = cores.with(self.names.partition(), |core| {
-            core.partition(self.names.partition()).map_or(0, |partition| partition.group.epoch.0)
-        });
-        let slots_used = slots.iter().map(|slot| slot.index + 1).fold(head.slots_used, u64::max);
-        let tenure = epoch.max(head.tenure + 1);
-        let complete_after = match self.tap {
-            // No tenure in between has stored a head, so none has served.
-            Some(_) => head.complete_after.or(Some(Position { tenure: head.tenure + 1, batch: 0 })),
-            None => head.complete_after.filter(|_| mutants::on(Mutant::ArchiveGapUnmarked)),
-        };
-        self.log.head = Head { tenure, own_from: gap, slots_used, complete_after, ..head };
-        (self.log.slot, self.log.head_put) = (gap, Put::Due);
     }
 
-    fn replay_step(&mut self, cores: &mut impl Cores, record: Record, position: Position) {
-        let Record::Step { key, redo, origin } = record else { return };
-        if mutants::on(Mutant::LogNotReplayed) {
-            return;
-        }
-        let at = self.entries.find(&key).unwrap_or_else(|| self.entries.pin(cores, key, self.now));
-        self.name_in_segment(at);
-        let (entry, segment) = (&mut self.entries[at], self.segment.number);
-        entry.logged = Logged::Recovered { segment, marker: Marker::Unread };
-        let result = match &redo {
-            Redo::Put(content) if content.root().is_some() => cores.with(entry.partition, |core| {
-                Branch::RecoveredRoot.reached();
-                let row = core.provisional_row(entry.key.clone(), content.clone());
-                core.opened.open(&row)
-            }),
-            _ => None,
-        };
-        self.segment.roots.extend(result.clone());
-        if let Redo::Apart { name, .. } = &redo {
-            Branch::RecoveredHolder.reached();
-            self.segment.hidden_keys.push(name.clone());
-        }
-        self.segment.grow(0, self.now);
-        Branch::RecoveredCarriedStep.reached_if(origin.is_some());
-        if self.tap.is_some() && origin.is_none() && tap::covers(&entry.key) {
-            let opened = result.as_ref().map(|row| Redo::Put(row.content.clone()));
-            let (key, is_logged) = (entry.key.clone(), opened.is_none());
-            let change = TappedChange { key, redo: opened.unwrap_or_else(|| redo.clone()), is_logged };
-            self.tap_changes(position, vec![change], None);
-        }
-        let entry = &mut self.entries[at];
-        let position = origin.unwrap_or(position);
-        // A step that was carried over is followed by all later ones once more. Edits are not merged,
-        // since an exit marker may void some of them.
-        let kept =
-            if redo.replaces() { 0 } else { entry.steps.partition_point(|step| step.position <= position) };
-        entry.steps.truncate(kept);
-        entry.steps.push(LoggedStep { redo, result, position, segment });
-        (entry.replayed, entry.recounted_in) = (KeyState::after(&entry.steps), Some(segment));
+    #[test]
+    fn a_gap_before_the_seal_is_damage() {
+        let (recovery, found) = recover(2, &[Some(1), None, Some(2)]);
+        assert!(recovery.is_damaged() && found.is_none());
+    }
+
+    #[test]
+    fn a_failed_read_is_repeated_at_a_tick() {
+        let mut recovery = Recovery::new(Names::UNSHARDED);
+        assert_eq!([true, true].map(|is_tick| recovery.advance(is_tick).is_some()), [true, false]);
+        recovery.read_ended(key("any"), Err(CommitError::Again));
+        assert_eq!([false, true].map(|is_tick| recovery.advance(is_tick).is_some()), [false, true]);
     }
 }

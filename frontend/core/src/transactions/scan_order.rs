@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use tercet_common::{Database, Key, RowId};
 
+use super::entry::Entry;
 use super::working_set::EntryId;
 
 /// The number of a key's first bytes that are kept in the index.
@@ -13,8 +14,14 @@ const HEAD_BYTES: usize = 16;
 pub(super) type KeyPosition = (Database, RowId);
 
 /// The entries of the working set that the log has named since they were pinned.
+///
+/// Invariant: it has exactly the entries whose [`ScanId`] is set, and that includes all that the log names.
 #[derive(Default)]
 pub(super) struct ScanOrder(BTreeMap<KeyPosition, Indexed>);
+
+/// The row id of an entry's key, while the entry is in the [`ScanOrder`].
+#[derive(Default)]
+pub(super) struct ScanId(Option<RowId>);
 
 /// One key of a [`ScanOrder`].
 pub(super) struct Indexed {
@@ -32,14 +39,28 @@ impl Indexed {
 }
 
 impl ScanOrder {
-    pub(super) fn insert(&mut self, key: &Key, id: RowId, entry: EntryId) {
-        let (mut head, len) = ([0; HEAD_BYTES], key.as_bytes().len().min(HEAD_BYTES));
-        head[..len].copy_from_slice(&key.as_bytes()[..len]);
-        self.0.insert((key.database(), id), Indexed { entry, head });
+    /// Adds an entry, unless its `scan_id` says that it is there.
+    pub(super) fn insert(&mut self, key: &Key, scan_id: &mut ScanId, entry: EntryId) {
+        if scan_id.0.is_none() {
+            let (mut head, len) = ([0; HEAD_BYTES], key.as_bytes().len().min(HEAD_BYTES));
+            head[..len].copy_from_slice(&key.as_bytes()[..len]);
+            self.0.insert((key.database(), *scan_id.0.insert(RowId::of(key))), Indexed { entry, head });
+        }
     }
 
-    pub(super) fn remove(&mut self, place: KeyPosition) {
-        self.0.remove(&place);
+    pub(super) fn remove(&mut self, key: &Key, scan_id: &ScanId) {
+        if let Some(id) = scan_id.0 {
+            self.0.remove(&(key.database(), id));
+        }
+    }
+
+    pub(super) fn check_invariants<'a>(&self, entries: impl Iterator<Item = (EntryId, &'a Entry)>) {
+        let indexed =
+            entries.filter(|(_, entry)| entry.scan_id.0.is_some() || entry.steps.named_in().is_some());
+        let indexed = indexed.inspect(|(at, Entry { key, scan_id, .. })| {
+            assert_eq!(scan_id.0.map(|id| self.0[&(key.database(), id)].entry), Some(*at));
+        });
+        assert_eq!(indexed.count(), self.0.len());
     }
 
     /// The keys at or after `place`, in order.

@@ -9,12 +9,9 @@ use std::sync::Arc;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, DataType, Database, Key, UnixMillis};
 
-use super::log::Put;
+use super::clock::Clock;
+use super::names;
 use super::record::{Position, Redo};
-use super::working_set::Entry;
-use super::{Cores, Transactions, names};
-use crate::key_queue::Queued;
-use crate::op::{Busy, OpError, WriteOp};
 
 /// While the tap is open, a batch holds at most this many bytes of keys and values, or else one transaction. A second
 /// site takes each batch in one command, and the log's own limit does not count large values.
@@ -51,6 +48,15 @@ pub struct TappedChange {
 }
 
 impl TappedChange {
+    /// The size of its key and value, in bytes.
+    fn size(&self) -> usize {
+        match &self.redo {
+            Redo::Put(content) => self.key.as_bytes().len() + content.data_len(),
+            Redo::Edit { edits, .. } => self.key.as_bytes().len() + edits.len(),
+            Redo::Apart { .. } => self.key.as_bytes().len(),
+        }
+    }
+
     /// Notes the step that the log gets for this change. It may have another form, such as a whole value for edits, a
     /// root for a collection, or a tombstone for a value that has expired.
     pub(super) fn note_logged(&mut self, step: &Redo) {
@@ -70,7 +76,7 @@ impl TappedChange {
     }
 }
 
-/// The result of [`Transactions::awaited_release`].
+/// The result of [`super::Transactions::awaited_release`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Awaited {
     /// The batch up to which the checkpoint needs the log released.
@@ -79,7 +85,7 @@ pub struct Awaited {
     pub is_urgent: bool,
 }
 
-/// The result of [`Transactions::take_tapped`].
+/// The result of [`super::Transactions::take_tapped`].
 pub struct Taken {
     /// An archive that has not reached this position has missed writes.
     pub after: Position,
@@ -91,173 +97,183 @@ pub struct Taken {
     pub horizon: UnixMillis,
 }
 
+/// Keeps the changes of the log's batches until the shell takes them, and decides when the tap opens and closes.
+///
+/// Invariant: the tap is open whenever the stored head may say that the log holds every write. Its closed batches are
+/// sorted by position.
 #[derive(Default)]
 pub(super) struct Tap {
+    /// Present while the spool has readers: the archive, or second sites.
+    buffer: Option<Buffer>,
+    is_wanted: bool,
+    /// Whether the recovery closes the tap unless the predecessor had one.
+    is_inherited: bool,
+}
+
+/// The contents of an open tap.
+#[derive(Default)]
+struct Buffer {
     /// The changes of the open batch.
     open: Vec<TappedChange>,
-    /// The size of the changes that transactions have added to `open`, in bytes.
+    /// The size of `open`, in bytes.
     open_bytes: usize,
     /// The earliest time by which a transaction of the open batch has judged expiry.
     open_horizon: Option<UnixMillis>,
-    /// The closed batches that have changes, sorted by position, each with its `open_horizon`.
+    /// The closed batches that have changes, each with its `open_horizon`.
     closed: VecDeque<(Tapped, Option<UnixMillis>)>,
     released: Position,
-    /// The recovery removes this tap unless the predecessor had one.
-    pub(super) is_inherited: bool,
+}
+
+/// A change of the log's head that the tap asks for. The caller must also [restart](Tap::restart) the tap.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Switch {
+    /// The head is to say that the log holds every write after the open batch.
+    Open,
+    /// The head is to say that writes may bypass the log.
+    Close,
 }
 
 impl Tap {
-    /// Closes the open batch, if it has changes, and queues it with this position and time. Returns `time` unchanged.
+    /// Returns a tap that is open while the log is recovered.
+    pub(super) fn open(is_inherited: bool) -> Self {
+        Self { buffer: Some(Buffer::default()), is_wanted: false, is_inherited }
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.buffer.is_some()
+    }
+
+    /// Takes in whether the predecessor had a tap, and decides whether this one stays open.
+    pub(super) fn recovered(&mut self, was_open: bool) {
+        self.buffer.take_if(|_| self.is_inherited && !was_open);
+        self.is_wanted = self.is_open();
+    }
+
+    pub(super) fn want(&mut self, is_wanted: bool) {
+        self.is_wanted = is_wanted;
+    }
+
+    /// Takes the next step towards being open or closed, as wanted. `is_complete` is what the stored head says. No
+    /// write bypasses the log until that head says that one may.
+    pub(super) fn switch(&mut self, is_complete: bool) -> Option<Switch> {
+        match (self.is_wanted, is_complete) {
+            (true, false) => return Some(Switch::Open),
+            (false, true) if self.is_open() => return Some(Switch::Close),
+            (false, false) => self.buffer = None,
+            (_, true) => {}
+        }
+        None
+    }
+
+    /// Opens the tap anew, with no changes, and with the log released up to this position.
+    pub(super) fn restart(&mut self, released: Position) {
+        self.buffer = Some(Buffer { released, ..Buffer::default() });
+    }
+
+    /// Whether the open batch can take these changes of one transaction, without going past [`BATCH_BYTES_MAX`].
+    pub(super) fn has_room_for(&self, changes: &[TappedChange]) -> bool {
+        let bytes = || changes.iter().map(TappedChange::size).sum::<usize>();
+        self.buffer.as_ref().is_none_or(|it| it.open.is_empty() || it.open_bytes + bytes() <= BATCH_BYTES_MAX)
+    }
+
+    /// Adds changes to the next batch to be closed, and returns whether there were any to add. `wall` is the time by
+    /// which their transaction has judged expiry.
+    pub(super) fn add(&mut self, changes: Vec<TappedChange>, wall: Option<UnixMillis>) -> bool {
+        let Some(buffer) = self.buffer.as_mut().filter(|_| !changes.is_empty()) else { return false };
+        buffer.open_bytes += changes.iter().map(TappedChange::size).sum::<usize>();
+        buffer.open.extend(changes);
+        buffer.open_horizon = buffer.open_horizon.into_iter().chain(wall).min();
+        true
+    }
+
+    /// Closes the open batch, if it has changes, and queues it with this position and time. Returns the time that the
+    /// log stores with the batch, which is zero while the tap is closed.
     pub(super) fn close_batch(&mut self, position: Position, time: UnixMillis) -> UnixMillis {
-        self.open_bytes = 0;
-        if !self.open.is_empty() {
-            let batch = Tapped { position, time, changes: std::mem::take(&mut self.open) };
-            self.closed.push_back((batch, self.open_horizon.take()));
+        let Some(buffer) = &mut self.buffer else { return UnixMillis::default() };
+        buffer.open_bytes = 0;
+        if !buffer.open.is_empty() {
+            let batch = Tapped { position, time, changes: std::mem::take(&mut buffer.open) };
+            buffer.closed.push_back((batch, buffer.open_horizon.take()));
         }
         time
     }
-}
 
-impl Transactions {
-    /// Says that there is an archive. Call it before the first turn.
-    pub fn open_tap(&mut self) {
-        (self.tap, self.wants_tap) = (Some(Tap::default()), true);
-    }
-
-    /// Keeps the tap open if the predecessor had one, so that its readers miss no write. Call it before the first
-    /// turn.
-    pub fn inherit_tap(&mut self) {
-        self.tap = Some(Tap { is_inherited: true, ..Tap::default() });
-    }
-
-    /// Asks for the tap to be opened or closed, and returns whether it is open. Writes that are under way when it
-    /// opens may still bypass it. A turn must follow soon.
-    pub fn want_tap(&mut self, is_wanted: bool) -> bool {
-        self.wants_tap = is_wanted;
-        self.log.is_stored && self.log.head.complete_after.is_some()
-    }
-
-    /// Whether single writes have to go through the log: see [`covers`].
-    pub fn has_tap(&self) -> bool {
-        self.tap.is_some()
-    }
-
-    /// Opens or closes the tap as asked. No write bypasses the log until the stored head says that one may.
-    pub(super) fn drive_tap(&mut self) {
-        if !self.log.is_stored || self.log.head_put != Put::Stored {
-            return;
-        }
-        match (self.wants_tap, self.log.head.complete_after, &mut self.tap) {
-            (true, None, _) => {
-                let last = Position { tenure: self.log.head.tenure, batch: self.close_batch(false) };
-                self.tap = Some(Tap { released: last, ..Tap::default() });
-                (self.log.head.complete_after, self.log.head_put) = (Some(last), Put::Due);
-            }
-            (false, Some(_), Some(tap)) => {
-                *tap = Tap { released: self.log.open_position(), ..Tap::default() };
-                (self.log.head.complete_after, self.log.head_put) = (None, Put::Due);
-            }
-            (false, None, _) => self.tap = None,
-            (true, Some(_), _) | (false, Some(_), None) => {}
-        }
-    }
-
-    /// The batches that have become durable since the last call. `None` until the log is sealed.
-    pub fn take_tapped(&mut self) -> Option<Taken> {
-        let (tap, after) =
-            self.tap.as_mut().zip(self.log.head.complete_after).filter(|_| self.log.is_stored)?;
-        let durable = self.log.durable_position();
+    /// Takes the batches up to `durable`, of a log that holds every write after `after`. `running` are the times of
+    /// the running transactions.
+    pub(super) fn take(
+        &mut self,
+        after: Position,
+        durable: Position,
+        running: impl IntoIterator<Item = UnixMillis>,
+        clock: &Clock,
+    ) -> Option<Taken> {
+        let Buffer { closed, open_horizon, .. } = self.buffer.as_mut()?;
         let is_durable =
             |(batch, _): &(Tapped, _)| batch.position <= durable || mutants::on(Mutant::ArchiveBeforeLog);
-        let batches =
-            tap.closed.drain(..tap.closed.partition_point(is_durable)).map(|(batch, _)| batch).collect();
-        let until = tap.closed.front().map_or(self.time_of_day, |(batch, _)| batch.time);
-        let logged = tap.closed.iter().map(|(_, horizon)| *horizon).chain([tap.open_horizon]);
-        let running = self.open.values().map(|transaction| transaction.wall);
-        let horizon = logged.chain(running).flatten().fold(self.wall, UnixMillis::min);
-        Some(Taken { after, batches, until, horizon })
-    }
-
-    /// Lets the log be trimmed up to a batch that was taken. Any call counts as progress of a checkpoint
-    /// that waits for one. A turn must follow soon.
-    pub fn release_tapped(&mut self, upto: Position) {
-        if let (true, Some(checkpoint)) = (self.awaits_release(), &mut self.checkpoint) {
-            checkpoint.progress_at = self.now;
-        }
-        if let Some(tap) = &mut self.tap {
-            tap.released = tap.released.max(upto);
-        }
-    }
-
-    /// Whether the running checkpoint needs durable batches to be taken and released.
-    pub fn awaits_release(&self) -> bool {
-        self.tap.as_ref().zip(self.checkpoint.as_ref()).is_some_and(|(tap, checkpoint)| {
-            let last = checkpoint.segment.last_tapped;
-            tap.released < last && last <= self.log.durable_position() && !mutants::on(Mutant::TrimUnarchived)
+        let batches = closed.drain(..closed.partition_point(is_durable)).map(|(batch, _)| batch).collect();
+        let until = closed.front().map_or(clock.time_of_day(), |(batch, _)| batch.time);
+        let logged = closed.iter().filter_map(|(_, horizon)| *horizon).chain(*open_horizon);
+        Some(Taken {
+            after,
+            batches,
+            until,
+            horizon: logged.chain(running).fold(clock.wall(), UnixMillis::min),
         })
     }
 
-    /// Says what the running checkpoint waits for, if it [awaits a release](Self::awaits_release).
-    pub fn awaited_release(&self) -> Option<Awaited> {
-        let checkpoint = self.checkpoint.as_ref().filter(|_| self.awaits_release())?;
-        Some(Awaited { upto: checkpoint.segment.last_tapped, is_urgent: self.is_trimming_urgent(checkpoint) })
+    pub(super) fn release(&mut self, upto: Position) {
+        self.buffer.iter_mut().for_each(|buffer| buffer.released = buffer.released.max(upto));
     }
 
-    /// Closes the open batch if these changes of one transaction would take it past [`BATCH_BYTES_MAX`].
-    pub(super) fn make_room_in_tap(&mut self, changes: &[TappedChange]) {
-        let size = |TappedChange { key, redo, .. }: &TappedChange| match redo {
-            Redo::Put(content) => key.as_bytes().len() + content.data_len(),
-            Redo::Edit { edits, .. } => key.as_bytes().len() + edits.len(),
-            Redo::Apart { .. } => key.as_bytes().len(),
-        };
-        let bytes: usize = changes.iter().map(size).sum();
-        if self
-            .tap
-            .as_ref()
-            .is_some_and(|tap| !tap.open.is_empty() && tap.open_bytes + bytes > BATCH_BYTES_MAX)
-        {
-            self.close_batch(false);
-        }
-        self.tap.iter_mut().for_each(|tap| tap.open_bytes += bytes);
+    /// The position up to which the log may be trimmed, or `None` if the tap is closed and sets no limit.
+    pub(super) fn released(&self) -> Option<Position> {
+        self.buffer.as_ref().map(|buffer| buffer.released)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::{batch, clock_at, key};
+    use super::*;
+
+    fn changes(bytes: usize) -> Vec<TappedChange> {
+        let redo = Redo::Edit { edits: vec![0; bytes - 1], expires_at: None };
+        vec![TappedChange { key: key("k"), redo, is_logged: true }]
     }
 
-    /// Adds changes to the batch at this position, which is the next one to be closed. `wall` is the time by which
-    /// their transaction has judged expiry.
-    pub(super) fn tap_changes(
-        &mut self,
-        position: Position,
-        changes: Vec<TappedChange>,
-        wall: Option<UnixMillis>,
-    ) {
-        if let Some(tap) = &mut self.tap
-            && !changes.is_empty()
-            && self.log.head.complete_after.is_some_and(|after| position > after)
-        {
-            tap.open.extend(changes);
-            tap.open_horizon = tap.open_horizon.into_iter().chain(wall).min();
-            self.segment.last_tapped = position;
+    #[test]
+    fn batches_that_are_not_durable_stay_and_hold_the_times_back() {
+        let mut tap = Tap::open(false);
+        for (number, time) in [(1, 10), (2, 20)] {
+            assert!(tap.add(changes(1), Some(UnixMillis(time - 5))));
+            tap.close_batch(batch(number), UnixMillis(time));
         }
+        let Taken { batches, until, horizon, .. } = tap.take(batch(0), batch(1), [], &clock_at(30)).unwrap();
+        assert_eq!((batches.len(), until, horizon), (1, UnixMillis(20), UnixMillis(15)));
     }
 
-    /// Pins the key even if the write has to wait, so that later operations stay behind it.
-    pub(super) fn write_through_log(&mut self, cores: &mut impl Cores, op: WriteOp) {
-        let (partition, op) = (op.key.partition(), Queued::write(op, self.now, self.deadline()));
-        // Flush ballots empty only a retired database, which no client can write to.
-        if self.is_paused([&op.key]) {
-            return cores.with(partition, |core| core.finish_op(op, Err(OpError::Busy(Busy::Database))));
-        }
-        let at =
-            self.entries.find(&op.key).unwrap_or_else(|| self.entries.pin(cores, op.key.clone(), self.now));
-        if self.is_admitting() {
-            self.adopt_parked(cores, at);
-            self.begin_single(cores, at, op);
-        } else {
-            cores.with(partition, |core| core.enqueue(op));
-        }
+    #[test]
+    fn only_a_lone_transaction_may_exceed_the_size_of_a_batch() {
+        let mut tap = Tap::open(false);
+        assert!(tap.has_room_for(&changes(BATCH_BYTES_MAX + 1)));
+        tap.add(changes(BATCH_BYTES_MAX - 1), None);
+        assert_eq!([1, 2].map(|bytes| tap.has_room_for(&changes(bytes))), [true, false]);
     }
 
-    /// Whether unpinning the key would let a parked write go past the log.
-    pub(super) fn keeps_parked(&self, cores: &mut impl Cores, entry: &Entry) -> bool {
-        self.tap.is_some() && cores.with(entry.partition, |core| core.has_parked_write(&entry.key))
+    #[test]
+    fn the_tap_closes_only_after_the_head_says_that_writes_may_bypass_the_log() {
+        let mut tap = Tap::open(true);
+        tap.recovered(true);
+        assert_eq!(tap.switch(true), None);
+        tap.want(false);
+        assert_eq!((tap.switch(true), tap.is_open()), (Some(Switch::Close), true));
+        assert_eq!((tap.switch(false), tap.is_open()), (None, false));
+    }
+
+    #[test]
+    fn an_inherited_tap_closes_if_the_predecessor_had_none() {
+        let mut taps = [Tap::open(true), Tap::open(false)];
+        taps.iter_mut().for_each(|tap| tap.recovered(false));
+        assert_eq!(taps.map(|mut tap| tap.switch(false)), [None, Some(Switch::Open)]);
     }
 }

@@ -1,18 +1,19 @@
 //! Tells listings, counts and flushes which logged changes the workers may lack, so that none of them waits
 //! for a checkpoint. The rules: `docs/protocol/transactions.md#listings-and-the-log`.
 
+use std::collections::VecDeque;
+
 use bytes::Bytes;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Content, DataType, Databases, Key, PartitionId, RowId, UnixMillis};
 
-use super::answers::{Seen, Waiting};
-use super::exit::Marker;
+use super::answers::Seen;
+use super::caller::Caller;
 use super::log::BatchNumber;
 use super::record::Redo;
 use super::scan_order::KeyPosition;
-use super::working_set::{Entry, Logged, LoggedStep};
-use super::{Caller, Cores, Transactions};
-use crate::FlushDone;
+use super::steps::LoggedStep;
+use super::working_set::WorkingSet;
 use crate::op::{CommitError, OpError};
 
 /// The work that all walks together may do in one turn, as a multiple of [`super::LogLimits::slice_keys`].
@@ -124,7 +125,7 @@ impl KeyState {
 }
 
 /// A walk over the logged keys that answers one [`Selection`]. A long one takes several turns.
-pub(super) struct Walk {
+struct Walk {
     selection: Selection,
     /// The last batch that was durable when the walk was asked for.
     durable: BatchNumber,
@@ -135,49 +136,52 @@ pub(super) struct Walk {
     done: UnappliedDone,
 }
 
-impl Entry {
-    /// The key's state after its latest change, if that is known without a read.
-    fn state(&self) -> Option<KeyState> {
-        match self.loaded() {
-            Some(row) => Some(row.as_ref().map_or(KeyState::Absent, |row| KeyState::of(&row.content))),
-            None => self.replayed.filter(|_| !mutants::on(Mutant::ListingSkipsRecovered)),
-        }
+/// The walks that go on in the next turn. They take turns, so a long walk does not hold up a short one.
+///
+/// Invariant: a walk moves only while the entries have all steps that were durable when it was asked for.
+#[derive(Default)]
+pub(super) struct Walks(VecDeque<Walk>);
+
+impl Walks {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
-    fn may_be_void(&self) -> bool {
-        matches!(&self.logged, Logged::Recovered { marker, .. } if *marker != Marker::Absent)
-    }
-}
-
-impl Transactions {
-    pub(super) fn begin_walk(&mut self, selection: Selection, done: UnappliedDone) {
-        let (at, durable) = ((selection.databases.first, selection.from), self.log.durable);
-        let (found, seen) = (Unapplied::default(), Seen::default());
-        self.walks.push_back(Walk { selection, durable, at, found, seen, done });
+    pub(super) fn begin(&mut self, selection: Selection, durable: BatchNumber, done: UnappliedDone) {
+        let (at, (found, seen)) = ((selection.databases.first, selection.from), Default::default());
+        self.0.push_back(Walk { selection, durable, at, found, seen, done });
     }
 
-    /// Does one turn's share of the walks. They take turns, so a long walk does not hold up a short one.
-    pub(super) fn drive_walks(&mut self) {
-        let mut work_left = self.limits.slice_keys * WORK_PER_SLICE_KEY;
-        for _ in 0..self.walks.len() {
-            let Some(mut walk) = self.walks.pop_front_if(|_| work_left > 0) else { return };
+    /// Does one turn's share of the walks, over a log that begins with `first_segment`. The entries have all steps up
+    /// to the batch `complete`. Calls `ended` for each walk whose answer only waits for the changes that it has seen.
+    pub(super) fn advance(
+        &mut self,
+        entries: &WorkingSet,
+        (first_segment, complete): (u64, BatchNumber),
+        slice_keys: usize,
+        mut ended: impl FnMut(Caller, Seen),
+    ) {
+        let mut work_left = slice_keys * WORK_PER_SLICE_KEY;
+        for _ in 0..self.0.len() {
+            let Some(mut walk) = self.0.pop_front_if(|_| work_left > 0) else { return };
             // A large transaction may be acknowledged some turns before its steps have all reached their entries.
-            let may_go_on =
-                self.complete_position().batch >= walk.durable || mutants::on(Mutant::ListingSkipsArriving);
-            if !(may_go_on && self.advance_walk(&mut walk, &mut work_left)) {
-                self.walks.push_back(walk);
+            let may_go_on = complete >= walk.durable || mutants::on(Mutant::ListingSkipsArriving);
+            if !(may_go_on && walk.advance(entries, first_segment, &mut work_left)) {
+                self.0.push_back(walk);
                 continue;
             }
             let Walk { found, seen, done, .. } = walk;
             let done = |durable: Result<(), _>| done(durable.map(|()| found).map_err(CommitError::refusal));
-            self.await_batch(Waiting::read(Caller::Commit(Box::new(done)), seen, self.deadline()));
+            ended(Caller::Commit(Box::new(done)), seen);
         }
     }
+}
 
+impl Walk {
     /// Returns whether the walk has ended.
-    fn advance_walk(&self, walk: &mut Walk, work_left: &mut usize) -> bool {
-        let Walk { selection, at, found, seen, .. } = walk;
-        for ((database, id), indexed) in self.entries.scan_order.starting_at(*at) {
+    fn advance(&mut self, entries: &WorkingSet, first_segment: u64, work_left: &mut usize) -> bool {
+        let Walk { selection, at, found, seen, .. } = self;
+        for ((database, id), indexed) in entries.scan_order().starting_at(*at) {
             if database > selection.databases.last {
                 break;
             }
@@ -190,34 +194,52 @@ impl Transactions {
                 continue;
             }
             *work_left = work_left.saturating_sub(VISIT_COST);
-            let entry = &self.entries[indexed.entry];
-            let has_changes = match selection.changes {
-                Changes::Unapplied => !entry.steps.is_empty(),
-                Changes::Recounted => entry.recounted_in >= Some(self.log.head.first_segment),
-            };
-            if !has_changes || !entry.key.as_bytes().starts_with(&selection.prefix) {
+            let entry = &entries[indexed.entry];
+            let (key, steps) = (&entry.key, &entry.steps);
+            if !steps.has(selection.changes, first_segment) || !key.as_bytes().starts_with(&selection.prefix)
+            {
                 continue;
             }
-            let Some(state) = entry.state() else { continue };
+            let loaded = entry
+                .loaded()
+                .map(|row| row.as_ref().map_or(KeyState::Absent, |row| KeyState::of(&row.content)));
+            let Some(state) = loaded.or(steps.replayed()) else { continue };
             if found.keys.len() == selection.limit {
                 found.next = Some(id);
                 break;
             }
-            found.keys.push(LoggedKey {
-                id,
-                key: entry.key.clone(),
-                state,
-                may_be_void: entry.may_be_void(),
-            });
-            seen.batch = seen.batch.max(entry.changed_in);
+            found.keys.push(LoggedKey { id, key: key.clone(), state, may_be_void: steps.may_be_void() });
+            seen.wait_for(steps.changed_in());
         }
         true
     }
+}
 
-    pub(super) fn prove_active(&mut self, cores: &mut impl Cores, done: FlushDone) {
-        let mut seen = Seen::default();
-        seen.add(self.names.partition(), 0);
-        let done = |proven: Result<(), _>| done(proven.map_err(CommitError::refusal));
-        self.await_read(cores, Waiting::read(Caller::Commit(Box::new(done)), seen, self.deadline()));
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::super::testing::{batch, core, key, pin_loaded, row};
+    use super::*;
+
+    #[test]
+    fn a_walk_waits_for_arriving_steps_and_lists_the_changed_keys_with_its_prefix() {
+        let (core, mut entries, mut walks) = (&mut core(), WorkingSet::default(), Walks::default());
+        pin_loaded(core, &mut entries, "a:unchanged");
+        for name in ["a:changed", "b:changed"] {
+            let (at, row) = (pin_loaded(core, &mut entries, name), row(name, None));
+            entries.name_in(at, 0);
+            entries[at].change(row.clone(), Redo::Put(row.content.clone()), batch(1), 0);
+        }
+        let selection =
+            Selection { prefix: "a:".into(), ..Selection::all(Changes::Unapplied, Databases::ALL) };
+        let (sender, answers) = mpsc::channel();
+        walks.begin(selection, 1, Box::new(move |found| sender.send(found).unwrap()));
+        for complete in [0, 1] {
+            assert!(!walks.is_empty());
+            walks.advance(&entries, (0, complete), 1, |caller, _| caller.answer(core, Vec::new(), Ok(None)));
+        }
+        let found = answers.try_recv().unwrap().unwrap();
+        assert_eq!(found.keys, [LoggedKey::new(key("a:changed"), &row("a:changed", None).content)]);
     }
 }
