@@ -141,6 +141,12 @@ impl Barriers {
             done(Err(OpError::ReadUnavailable));
         }
     }
+
+    pub(super) fn check_invariants(&self) {
+        assert!([&self.held_back, &self.paused].iter().all(|queue| queue.iter().is_sorted_by_key(|it| it.0)));
+        assert!(self.awaiting_pause.iter().is_sorted_by_key(|it| it.0));
+        assert!(self.awaiting_applied.iter().is_sorted_by_key(|it| it.0));
+    }
 }
 
 /// Returns the first transaction of a queue that is open. In a closed one, it refuses those that are late.
@@ -172,6 +178,7 @@ mod tests {
             assert_eq!(id(barriers.admit((millis(nth), outcomes.lock(nth, &["a"])), is_open)), None);
         }
         barriers.abort(3);
+        barriers.check_invariants();
         assert_eq!((id(barriers.next_admitted(false, None)), barriers.len()), (None, 3));
         assert_eq!(id(barriers.next_admitted(false, Some(millis(1)))), None);
         assert_eq!(outcomes.take(), [(1, Err(OpError::Busy(Busy::Checkpoint).into()))]);

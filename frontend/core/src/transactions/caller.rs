@@ -15,7 +15,17 @@ pub(super) enum Caller {
     Single(Box<Queued>),
 }
 
+/// Fails an operation on one key that does not become a transaction.
+pub(super) fn refuse(cores: &mut impl Cores, op: Queued, error: OpError) {
+    cores.with(op.key.partition(), |core| core.finish_op(op, Err(error)));
+}
+
 impl Caller {
+    /// Returns a caller that has nothing to commit, and would not begin again.
+    pub(super) fn observer(done: impl FnOnce(Result<(), OpError>) + Send + 'static) -> Self {
+        Self::Commit(Box::new(|outcome| done(outcome.map_err(CommitError::refusal))))
+    }
+
     /// Whether the caller is a write of one key that relies on stored ballots. See
     /// [`crate::op::Update::needs_ballots`].
     pub(super) fn needs_ballots(&self) -> bool {

@@ -6,6 +6,7 @@ use tercet_common::Key;
 use tercet_common::mutants::{self, Mutant};
 use tercet_ring::Partitions;
 
+use super::caller::refuse;
 use super::{Cores, Event};
 use crate::key_queue::Queued;
 use crate::op::{CommitError, OpError};
@@ -45,9 +46,7 @@ impl Gate {
             Event::Begin(lock) | Event::BeginRead(lock) if is_closing => {
                 (lock.granted)(Err(OpError::MOVING.into()))
             }
-            Event::Write(op) if is_closing => cores.with(op.key.partition(), |core| {
-                core.finish_op(Queued::write(op, now, now), Err(OpError::MOVING))
-            }),
+            Event::Write(op) if is_closing => refuse(cores, Queued::write(op, now, now), OpError::MOVING),
             Event::Begin(lock) | Event::BeginRead(lock) | Event::Extend(lock)
                 if !lock.keys.iter().all(|key| self.covers(key)) =>
             {

@@ -202,7 +202,7 @@ impl Entry {
     }
 
     /// Takes in the result of an operation of [`Self::begin_work`]. After a failure, the next attempt waits for one
-    /// tick. Returns what [`Steps::work_succeeded`] does.
+    /// tick. Returns the result of [`Steps::work_succeeded`], or else `false`.
     pub(super) fn work_ended(
         &mut self,
         work: Work,

@@ -7,6 +7,7 @@ use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Key, Row};
 
 use super::answers::{Seen, Waiting};
+use super::caller::refuse;
 use super::commit::{Author, Commit, CommitAction, Prepared};
 use super::locks::{Ended, KeyAction, LockedKeys, RunAction, Transaction};
 use super::operations::{Purpose, Write};
@@ -64,18 +65,17 @@ impl Transactions {
 
     /// Pins the key even if the write has to wait, so that later operations stay behind it.
     pub(super) fn write_through_log(&mut self, cores: &mut impl Cores, op: WriteOp) {
-        let (partition, op) =
-            (op.key.partition(), Queued::write(op, self.clock.now(), self.clock.deadline()));
+        let op = Queued::write(op, self.clock.now(), self.clock.deadline());
         // Flush ballots empty only a retired database, which no client can write to.
         if self.barriers.is_paused([&op.key]) {
-            return cores.with(partition, |core| core.finish_op(op, Err(OpError::Busy(Busy::Database))));
+            return refuse(cores, op, OpError::Busy(Busy::Database));
         }
         let at = self.entries.find_or_pin(cores, &op.key, self.clock.now());
         if self.is_admitting() {
             self.locks.adopt_parked(cores, &mut self.entries, at);
             self.locks.begin_single(cores, &mut self.entries, at, op);
         } else {
-            cores.with(partition, |core| core.enqueue(op));
+            cores.with(op.key.partition(), |core| core.enqueue(op));
         }
     }
 
@@ -94,9 +94,8 @@ impl Transactions {
             if let Some(optional) = &lock.optional {
                 let keys = self.eligible(cores, optional, lock.keys.len());
                 read.some(cores, keys, &mut rows, &mut seen);
-                cores.with(self.partition, |core| {
-                    core.out.counts.cached += (rows.len() - lock.keys.len()) as u64
-                });
+                let added = (rows.len() - lock.keys.len()) as u64;
+                cores.with(self.partition, |core| core.out.counts.cached += added);
             }
             Some(rows)
         });
@@ -129,8 +128,7 @@ impl Transactions {
     }
 
     pub(super) fn queue(&mut self, cores: &mut impl Cores, id: TransactionId, transaction: Transaction) {
-        match self.locks.queue(cores, &mut self.entries, &self.barriers, (id, transaction), self.clock.now())
-        {
+        match self.locks.queue(cores, &mut self.entries, &self.barriers, id, transaction, self.clock.now()) {
             true => self.finish(cores, id, Err(CommitError::Again)),
             false => self.run(cores, id),
         }
@@ -173,7 +171,7 @@ impl Transactions {
             match action {
                 RunAction::LockOptional { keys, others } => {
                     let keys = self.eligible(cores, &keys, others);
-                    self.locks.lock_optional(cores, &mut self.entries, (id, keys), &self.clock);
+                    self.locks.lock_optional(cores, &mut self.entries, id, keys, &self.clock);
                 }
                 RunAction::Commit(changes) => return self.commit(cores, id, changes, Order::default(), None),
                 RunAction::Restart => return self.finish(cores, id, Err(CommitError::Again)),

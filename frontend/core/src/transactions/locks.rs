@@ -12,7 +12,7 @@ use tercet_common::{Key, Row, UnixMillis};
 
 use super::answers::Seen;
 use super::barriers::Barriers;
-use super::caller::Caller;
+use super::caller::{Caller, refuse};
 use super::clock::Clock;
 use super::commit::{Author, Commit};
 use super::entry::Entry;
@@ -137,11 +137,8 @@ impl Locks {
     }
 
     /// Returns a new transaction, to be passed to [`Self::queue`].
-    pub(super) fn begin(
-        &self,
-        Lock { id, keys, optional, need, granted }: Lock,
-        deadline: Duration,
-    ) -> Transaction {
+    pub(super) fn begin(&self, lock: Lock, deadline: Duration) -> Transaction {
+        let Lock { id, keys, optional, need, granted } = lock;
         let rank = if keys.len() > self.slice_keys { Rank::Large(id) } else { Rank::Ordinary };
         let phase = Phase::Locking { from: 0, missing: 0, rest: keys.into_iter(), rank };
         Transaction { optional, ..Transaction::new(need, deadline, phase, Caller::Lock(granted)) }
@@ -149,29 +146,22 @@ impl Locks {
 
     /// Adds a running transaction that has read its keys without locks.
     pub(super) fn add_read(&mut self, id: TransactionId, need: Need, seen: Seen, deadline: Duration) {
-        self.open.insert(
-            id,
-            Transaction { seen, ..Transaction::new(need, deadline, Phase::Running, Caller::Nobody) },
-        );
+        let transaction = Transaction::new(need, deadline, Phase::Running, Caller::Nobody);
+        self.open.insert(id, Transaction { seen, ..transaction });
     }
 
     /// Takes out a running transaction that needs further keys, to be passed to [`Self::queue`]. It goes ahead of all
     /// transactions that have not begun to run. It never waits for one that is waiting for more keys itself, so waits
     /// cannot form a circle.
     pub(super) fn extend(&mut self, lock: Lock, deadline: Duration) -> Option<Transaction> {
-        let Some(transaction) = self.open.remove(&lock.id) else {
-            (lock.granted)(Err(CommitError::Again));
+        let Lock { id, keys, need, granted, .. } = lock;
+        let Some(transaction) = self.open.remove(&id) else {
+            granted(Err(CommitError::Again));
             return None;
         };
-        let (from, rest) = (transaction.keys.len(), lock.keys.into_iter());
+        let (from, rest) = (transaction.keys.len(), keys.into_iter());
         let phase = Phase::Locking { from, missing: 0, rest, rank: Rank::Extending };
-        Some(Transaction {
-            phase,
-            need: lock.need,
-            deadline,
-            caller: Caller::Lock(lock.granted),
-            ..transaction
-        })
+        Some(Transaction { phase, need, deadline, caller: Caller::Lock(granted), ..transaction })
     }
 
     /// Takes out a transaction that is locking, to be passed to [`Self::queue`].
@@ -190,7 +180,8 @@ impl Locks {
         cores: &mut impl Cores,
         entries: &mut WorkingSet,
         barriers: &Barriers,
-        (id, mut transaction): (TransactionId, Transaction),
+        id: TransactionId,
+        mut transaction: Transaction,
         now: Duration,
     ) -> bool {
         let mut must_restart = false;
@@ -260,10 +251,7 @@ impl Locks {
             Item::Confirm { op, .. } if op.whole => Need::Whole,
             Item::Write { .. } | Item::Confirm { .. } => Need::Outline,
             // Healing tries again later.
-            Item::Rewrite(_) => {
-                return cores
-                    .with(op.key.partition(), |core| core.finish_op(op, Err(OpError::Busy(Busy::Key))));
-            }
+            Item::Rewrite(_) => return refuse(cores, op, OpError::Busy(Busy::Key)),
         };
         self.singles += 1;
         let (id, deadline, caller) = (u64::MAX / 2 + self.singles, op.deadline, Caller::Single(Box::new(op)));
@@ -381,7 +369,8 @@ impl Locks {
         &mut self,
         cores: &mut impl Cores,
         entries: &mut WorkingSet,
-        (id, keys): (TransactionId, &[Key]),
+        id: TransactionId,
+        keys: &[Key],
         clock: &Clock,
     ) {
         let Some(transaction) = self.open.get_mut(&id) else { return };
@@ -565,7 +554,7 @@ mod tests {
                 Some(_) => locks.extend(lock, millis(1000)).unwrap(),
                 None => locks.begin(lock, millis(1000)),
             };
-            locks.queue(&mut self.core, &mut self.entries, &Barriers::default(), (id, transaction), millis(0))
+            locks.queue(&mut self.core, &mut self.entries, &Barriers::default(), id, transaction, millis(0))
         }
 
         /// Grants the keys that are due, and returns the transactions that thereby run.

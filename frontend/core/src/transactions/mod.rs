@@ -328,11 +328,7 @@ impl Transactions {
             Event::ProveActive(done) => {
                 let mut seen = Seen::default();
                 seen.add(self.partition, 0);
-                let done = |proven: Result<(), _>| done(proven.map_err(CommitError::refusal));
-                self.await_read(
-                    cores,
-                    Waiting::read(Caller::Commit(Box::new(done)), seen, self.clock.deadline()),
-                );
+                self.await_read(cores, Waiting::read(Caller::observer(done), seen, self.clock.deadline()));
             }
             Event::Peek(key, done) => done(self.peek(&key).ok_or(())),
             Event::Pause(done) => self.barriers.pause(self.clock.deadline(), done),
@@ -342,11 +338,8 @@ impl Transactions {
         self.advance_due(cores);
     }
 
-    fn operation_ended(
-        &mut self,
-        cores: &mut impl Cores,
-        OperationResult { purpose, result, row }: OperationResult,
-    ) {
+    fn operation_ended(&mut self, cores: &mut impl Cores, ended: OperationResult) {
+        let OperationResult { purpose, result, row } = ended;
         let (result, now) = (result.map(|written| *written), self.clock.now());
         match purpose {
             Purpose::Recovery(key) => self.recovery.read_ended(key, result.map(|_| row)),
@@ -381,10 +374,8 @@ impl Transactions {
             }
             Purpose::Probe(round) => {
                 let probe = &mut |of, round| self.operations.probe(cores, of, round);
-                self.answers
-                    .probed(round, result.is_ok(), probe)
-                    .into_iter()
-                    .for_each(|read| read.fail(cores));
+                let unprovable = self.answers.probed(round, result.is_ok(), probe);
+                unprovable.into_iter().for_each(|read| read.fail(cores));
             }
             Purpose::Cleanup => {}
         }
@@ -403,11 +394,14 @@ impl Transactions {
         self.advance_due(cores);
         self.drive_tap();
         self.drive_checkpoint(cores, is_tick);
-        let log =
-            (self.log.first_segment(), self.releases.complete_position(self.log.durable_position()).batch);
-        self.walks.advance(&self.entries, log, self.slice_keys, |caller, seen| {
-            self.answers.await_batch(Waiting::read(caller, seen, self.clock.deadline()))
-        });
+        let complete = self.releases.complete_position(self.log.durable_position()).batch;
+        self.walks.advance(
+            &self.entries,
+            self.log.first_segment(),
+            complete,
+            self.slice_keys,
+            |caller, seen| self.answers.await_batch(Waiting::read(caller, seen, self.clock.deadline())),
+        );
         self.drive_answers(cores, is_tick);
         self.drive_log(cores, is_tick);
         self.barriers.answer(self.entries.has_flushable(), self.overdue_by());
@@ -609,6 +603,8 @@ impl Transactions {
         assert!(self.is_ready() || self.locks.len() == 0);
         self.log.check_invariants(self.checkpoints.check_invariants(&self.entries));
         self.answers.check_invariants();
+        self.barriers.check_invariants();
+        self.tap.check_invariants();
         self.entries.check_invariants(cores);
         self.locks.check_invariants(&self.entries);
         for (_, entry) in self.entries.iter() {

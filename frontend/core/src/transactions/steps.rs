@@ -39,7 +39,7 @@ pub(super) enum Work {
     Put(Position),
 }
 
-/// What the log has of one key: whether it names the key, and the changes that the key's replicas may lack.
+/// One key's part of the log: the last segment that names the key, and the changes that the key's replicas may lack.
 ///
 /// Invariant: the steps are sorted by position and by segment, and none is in a later segment than the last one
 /// that names the key. They are either all recovered, or all of this frontend.

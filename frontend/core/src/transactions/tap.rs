@@ -229,6 +229,10 @@ impl Tap {
     pub(super) fn released(&self) -> Option<Position> {
         self.buffer.as_ref().map(|buffer| buffer.released)
     }
+
+    pub(super) fn check_invariants(&self) {
+        assert!(self.buffer.iter().flat_map(|it| &it.closed).is_sorted_by_key(|(batch, _)| batch.position));
+    }
 }
 
 #[cfg(test)]

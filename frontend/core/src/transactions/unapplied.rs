@@ -14,7 +14,7 @@ use super::record::Redo;
 use super::scan_order::KeyPosition;
 use super::steps::LoggedStep;
 use super::working_set::WorkingSet;
-use crate::op::{CommitError, OpError};
+use crate::op::OpError;
 
 /// The work that all walks together may do in one turn, as a multiple of [`super::LogLimits::slice_keys`].
 /// Passing a key in the index costs one unit.
@@ -157,7 +157,8 @@ impl Walks {
     pub(super) fn advance(
         &mut self,
         entries: &WorkingSet,
-        (first_segment, complete): (u64, BatchNumber),
+        first_segment: u64,
+        complete: BatchNumber,
         slice_keys: usize,
         mut ended: impl FnMut(Caller, Seen),
     ) {
@@ -171,8 +172,7 @@ impl Walks {
                 continue;
             }
             let Walk { found, seen, done, .. } = walk;
-            let done = |durable: Result<(), _>| done(durable.map(|()| found).map_err(CommitError::refusal));
-            ended(Caller::Commit(Box::new(done)), seen);
+            ended(Caller::observer(|durable| done(durable.map(|()| found))), seen);
         }
     }
 }
@@ -237,7 +237,7 @@ mod tests {
         walks.begin(selection, 1, Box::new(move |found| sender.send(found).unwrap()));
         for complete in [0, 1] {
             assert!(!walks.is_empty());
-            walks.advance(&entries, (0, complete), 1, |caller, _| caller.answer(core, Vec::new(), Ok(None)));
+            walks.advance(&entries, 0, complete, 1, |caller, _| caller.answer(core, Vec::new(), Ok(None)));
         }
         let found = answers.try_recv().unwrap().unwrap();
         assert_eq!(found.keys, [LoggedKey::new(key("a:changed"), &row("a:changed", None).content)]);
