@@ -143,7 +143,6 @@ impl Cluster {
         let features = levels().flatten().min().unwrap_or(u32::MAX);
         self.features.store(features, Ordering::Relaxed);
         self.proven_features.store(levels().min().flatten().unwrap_or(0), Ordering::Relaxed);
-        self.hub.set_worker_features(features);
         if self.leads() {
             self.membership.set_caught_up(gather::caught_up(self, &ring, &members));
         }

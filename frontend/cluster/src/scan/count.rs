@@ -236,12 +236,8 @@ fn add(mut total: KeyCounts, more: KeyCounts) -> KeyCounts {
 
 async fn count_at(link: &Link, request: v1::CountRequest, timeout: Duration) -> Option<KeyCounts> {
     let mut client = link.client()?;
-    let has_exceptions = !request.except.is_empty();
     let call = client.count(link.authorize(request));
     let reply = tokio::time::timeout(timeout, call).await.ok()?.ok()?.into_inner();
-    if has_exceptions && !reply.heeds_exceptions {
-        return None;
-    }
     let zero = (Database::ZERO, KeyCount { live: reply.live, expiring: reply.expiring, bytes: reply.bytes });
     let others = reply.others.iter().map(from_wire).collect::<Option<Vec<_>>>()?;
     Some(std::iter::once(zero).filter(|(_, count)| count.live > 0).chain(others).collect())

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tercet_common::message::{COUNT_EXCEPTIONS_MAX, KNOWS_COUNT_EXCEPTIONS, KNOWS_LARGE_COUNTS};
+use tercet_common::message::{COUNT_EXCEPTIONS_MAX, KNOWS_LARGE_COUNTS};
 use tercet_common::{Content, Databases};
 use tercet_coordinator::api::{Accuracy, KeyCounts, OpError};
 use tercet_core::transactions::{Changes, LoggedKey, Selection, Unapplied};
@@ -69,8 +69,7 @@ pub(crate) async fn count(cluster: &Arc<Cluster>, accuracy: Accuracy) -> Result<
 fn exceptions_max(cluster: &Cluster) -> usize {
     match cluster.features() {
         KNOWS_LARGE_COUNTS.. => COUNT_EXCEPTIONS_MAX,
-        KNOWS_COUNT_EXCEPTIONS.. => OLD_EXCEPTIONS_MAX,
-        _ => 0,
+        _ => OLD_EXCEPTIONS_MAX,
     }
 }
 
