@@ -5,32 +5,37 @@
 //! small requests pass between pieces, and an abandoned transfer stops within one piece. Uploads go
 //! to all replicas in parallel; downloads come from whichever replica answers first.
 
+mod memory;
+mod uploads;
+
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
-use hashbrown::{HashMap, HashSet};
+use hashbrown::HashMap;
 use parking_lot::Mutex;
 use tercet_common::body::{Holder, INLINE_BYTES_MAX, PIECE_BYTES, owner_of};
 use tercet_common::damage::PieceCopies;
+use tercet_common::pages::Pager;
 use tercet_common::value::Open;
-use tercet_common::{Body, BodyId, Checksum, DataType, Key, Piece, Row};
-use tercet_coordinator::api::{Busy, Found, OpError, ReadLevel, RowId, ScanPage, loaded_if_intact};
+use tercet_common::{Body, Checksum, DataType, Key, Piece, Row};
+use tercet_coordinator::api::{Busy, Found, OpError, ReadLevel, ReadOp, RowId, ScanPage, loaded_if_intact};
 use tercet_coordinator::hedge::first_success;
-use tercet_coordinator::stall::unless_stalled;
-use tercet_core::{
-    Completion, Group, Lacking, Moved, Packing, Payload, ReadDone, Replicas, Transfer, WorkerIx,
-};
+use tercet_core::{Completion, Group, Lacking, Moved, Payload, ReadDone, Replicas, Transfer, WorkerIx};
 use tercet_proto::v1;
 use tercet_scheduler::Job;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::Cluster;
+use self::memory::TransferMemory;
+use self::uploads::Uploads;
+use crate::context::Context;
+use crate::cores::{Cores, outcome};
+use crate::workers::Workers;
 
 /// The maximum number of pieces that one transfer has in flight to or from one worker.
 const PIECES_AHEAD: usize = 3;
@@ -48,108 +53,22 @@ const PAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// value is replaced during the fetch.
 const REREADS_MAX: usize = 16;
 
-/// The state that all transfers of large values share: the memory budgets, the counters of
-/// progress, and the uploads under way.
+/// Carries out the transfers of large values.
 pub(super) struct Bodies {
-    /// The memory budget for all downloaded bodies that are still in use, with a permit for each KiB.
-    memory: Arc<Semaphore>,
-    /// The size of `memory`, in KiB.
-    fetched_kib_max: usize,
-    /// The memory budget for values that a quorum has stored and that are still being uploaded to a slower replica.
-    /// It is half as large as `memory`.
-    lagging: Arc<Semaphore>,
-    pieces_fetched: AtomicU64,
+    context: Arc<Context>,
+    workers: Arc<Workers>,
+    cores: Arc<Cores>,
+    pager: Arc<Pager>,
+    memory: TransferMemory,
+    uploads: Uploads,
     pieces_given: AtomicU64,
-    uploads: Mutex<HashSet<UploadName>>,
     /// One lock for each collection that is being fetched and decoded, so that concurrent readers
     /// wait instead of repeating the work.
     opening: Mutex<HashMap<Key, Arc<tokio::sync::Mutex<()>>>>,
-    cluster: Weak<Cluster>,
 }
 
 /// The replica that delivered a download's last piece. It is asked first for the next one.
 type Source = Mutex<Option<WorkerIx>>;
-
-/// Identifies an upload by its receiving worker, key and body. The body id is `None` for a
-/// collection whose body grows by appended edits, so that a worker gets only one copy of it at a
-/// time.
-type UploadName = (WorkerIx, Key, Option<BodyId>);
-
-/// A guard that marks an upload of a body to a worker as under way, until it is dropped.
-struct Upload<'a>(&'a Bodies, UploadName);
-
-impl Drop for Upload<'_> {
-    fn drop(&mut self) {
-        self.0.uploads.lock().remove(&self.1);
-    }
-}
-
-impl Bodies {
-    pub(super) fn new(cluster: Weak<Cluster>, fetched_bytes_max: usize) -> Self {
-        let fetched_kib_max = fetched_bytes_max.div_ceil(1024);
-        Self {
-            memory: Arc::new(Semaphore::new(fetched_kib_max)),
-            fetched_kib_max,
-            lagging: Arc::new(Semaphore::new(fetched_kib_max / 2)),
-            pieces_fetched: AtomicU64::new(0),
-            pieces_given: AtomicU64::new(0),
-            uploads: Mutex::default(),
-            opening: Mutex::default(),
-            cluster,
-        }
-    }
-
-    /// Reserves `bytes` of the memory budget for downloads, waiting in line if necessary. Fails
-    /// with [`Missing::Full`] once no download has received a piece for `timeout`.
-    async fn reserve(&self, bytes: usize, timeout: Duration) -> Result<OwnedSemaphorePermit, Missing> {
-        let units = bytes.div_ceil(1024).min(self.fetched_kib_max) as u32;
-        let memory = self.memory.clone().acquire_many_owned(units);
-        let fetched = || self.pieces_fetched.load(Ordering::Relaxed);
-        unless_stalled(timeout, fetched, memory).await.and_then(Result::ok).ok_or(Missing::Full)
-    }
-
-    pub(super) fn pieces_moved(&self) -> u64 {
-        self.pieces_fetched.load(Ordering::Relaxed) + self.pieces_given.load(Ordering::Relaxed)
-    }
-
-    /// Marks the upload of a body to a worker as under way. Returns `None` if it is under way
-    /// already.
-    fn begin_upload(&self, worker: WorkerIx, key: &Key, body: Body) -> Option<Upload<'_>> {
-        let name = (worker, key.clone(), (!body.id.is_log()).then_some(body.id));
-        self.uploads.lock().insert(name.clone()).then(|| Upload(self, name))
-    }
-
-    /// Spawns a task for each job that a core has requested: transfers of bodies, uploads to
-    /// replicas that lack a body, and writes of a value's pages. Each task ends by itself.
-    pub(super) fn start(&self, transfers: Vec<Transfer>, lacking: Vec<Lacking>, packings: Vec<Packing>) {
-        let Some(cluster) = self.cluster.upgrade() else { return };
-        for packing in packings {
-            tokio::spawn(cluster.clone().pack(packing));
-        }
-        for transfer in transfers {
-            let cluster = cluster.clone();
-            tokio::spawn(async move { cluster.transfer(transfer).await });
-        }
-        for Lacking { worker, key, body } in lacking {
-            let cluster = cluster.clone();
-            // A client may be waiting for the row, so the worker must not refuse these pieces for
-            // lack of disk space.
-            tokio::spawn(async move { cluster.give_once(worker, &key, body, Supply::ForPut).await });
-        }
-    }
-
-    /// Delivers a completion, first fetching the value's bytes if the read needs them.
-    pub(super) fn deliver(&self, completion: Completion) {
-        match (completion, self.cluster.upgrade()) {
-            (Completion::Read { done, result: Ok(Some(found)), whole: true, .. }, Some(cluster))
-                if found.row.content.body().is_some() =>
-            {
-                tokio::spawn(async move { cluster.answer_whole(found, done).await });
-            }
-            (completion, _) => completion.deliver(),
-        }
-    }
-}
 
 /// Fetched bytes, which count against the memory limit until they are dropped.
 struct FetchedBytes {
@@ -222,7 +141,50 @@ enum Supply {
     ForHealing,
 }
 
-impl Cluster {
+impl Bodies {
+    pub(super) fn new(
+        context: &Arc<Context>,
+        workers: &Arc<Workers>,
+        cores: &Arc<Cores>,
+        pager: &Arc<Pager>,
+    ) -> Arc<Self> {
+        let memory = TransferMemory::new(context.config.memory.transit_bytes);
+        let (context, workers, cores, pager) =
+            (context.clone(), workers.clone(), cores.clone(), pager.clone());
+        let (uploads, pieces_given, opening) = Default::default();
+        Arc::new(Self { context, workers, cores, pager, memory, uploads, pieces_given, opening })
+    }
+
+    pub(super) fn pieces_moved(&self) -> u64 {
+        self.memory.pieces_fetched() + self.pieces_given.load(Ordering::Relaxed)
+    }
+
+    /// Spawns a task for each job that a core has requested: transfers of bodies, and uploads to
+    /// replicas that lack a body. Each task ends by itself.
+    pub(super) fn start(self: &Arc<Self>, transfers: Vec<Transfer>, lacking: Vec<Lacking>) {
+        for transfer in transfers {
+            tokio::spawn(self.clone().transfer(transfer));
+        }
+        for Lacking { worker, key, body } in lacking {
+            let bodies = self.clone();
+            // A client may be waiting for the row, so the worker must not refuse these pieces for
+            // lack of disk space.
+            tokio::spawn(async move { bodies.give_once(worker, &key, body, Supply::ForPut).await });
+        }
+    }
+
+    /// Delivers a completion, first fetching the value's bytes if the read needs them.
+    pub(super) fn deliver(self: &Arc<Self>, completion: Completion) {
+        match completion {
+            Completion::Read { done, result: Ok(Some(found)), whole: true, .. }
+                if found.row.content.body().is_some() =>
+            {
+                tokio::spawn(self.clone().answer_whole(found, done));
+            }
+            completion => completion.deliver(),
+        }
+    }
+
     /// Carries out one upload or download that a core has requested, and reports the result to that
     /// core.
     async fn transfer(self: Arc<Self>, Transfer { id, key, body, group, payload }: Transfer) {
@@ -247,17 +209,17 @@ impl Cluster {
                 Err(error) => missing(error),
             },
         };
-        self.with_partition(key.partition(), |core| core.moved(id, moved));
+        self.cores.with_partition(key.partition(), |core| core.moved(id, moved));
     }
 
     /// Uploads a body. Returns `true` once a quorum has it; slower uploads continue in the
     /// background if there is memory for them, and are otherwise left to repair.
     async fn bring(self: Arc<Self>, key: &Key, body: Body, data: Bytes, group: &Group) -> bool {
         let upload = |worker| {
-            let (cluster, key, data) = (self.clone(), key.clone(), data.clone());
+            let (bodies, key, data) = (self.clone(), key.clone(), data.clone());
             async move {
-                let _upload = cluster.bodies.begin_upload(worker, &key, body);
-                cluster.give(worker, &key, body, Supply::Client(data)).await.then_some(worker)
+                let _upload = bodies.uploads.begin(worker, &key, body);
+                bodies.give(worker, &key, body, Supply::Client(data)).await.then_some(worker)
             }
         };
         let mut uploads: JoinSet<_> = group.everyone().into_iter().map(upload).collect();
@@ -266,8 +228,7 @@ impl Cluster {
             let Some(ended) = uploads.join_next().await else { return false };
             have.extend(ended.ok().flatten());
         }
-        let units = data.len().div_ceil(1024).min(self.bodies.fetched_kib_max / 2) as u32;
-        if let Ok(memory) = self.bodies.lagging.clone().try_acquire_many_owned(units) {
+        if let Some(memory) = self.memory.try_reserve_lagging(data.len()) {
             tokio::spawn(async move {
                 while uploads.join_next().await.is_some() {}
                 drop(memory);
@@ -280,7 +241,7 @@ impl Cluster {
     /// transaction log's own rows do not yield to clients, because small commands wait for them.
     fn pieces_ahead(&self, key: &Key, body: Body) -> usize {
         let is_awaited = body.id.is_log() || key.database().is_hidden() && Holder::parse(key).is_none();
-        let window = self.hub.scheduler().window(Job::LargeValues).filter(|_| !is_awaited);
+        let window = self.context.hub.scheduler().window(Job::LargeValues).filter(|_| !is_awaited);
         window.map_or(PIECES_AHEAD, |window| (window as usize).clamp(1, PIECES_AHEAD))
     }
 
@@ -293,7 +254,7 @@ impl Cluster {
             if !given {
                 return false;
             }
-            self.bodies.pieces_given.fetch_add(1, Ordering::Relaxed);
+            self.pieces_given.fetch_add(1, Ordering::Relaxed);
         }
         true
     }
@@ -322,9 +283,10 @@ impl Cluster {
                 Err(_) => return false,
             },
         };
-        let mut tries = Tries::new(self.config.request_timeout);
+        let (config, workers) = (&self.context.config, &self.workers);
+        let mut tries = Tries::new(config.request_timeout);
         loop {
-            if let Some((link, mut client)) = self.client(worker) {
+            if let Some((link, mut client)) = workers.client(worker) {
                 let request = link.authorize(v1::KeepPieceRequest {
                     partition: key.partition().get().into(),
                     key_hash: owner.0.to_vec().into(),
@@ -334,7 +296,7 @@ impl Cluster {
                     checksum: checksum.map(|checksum| checksum.0),
                     is_copy,
                 });
-                match tokio::time::timeout(self.config.slow_timeout, client.keep_piece(request)).await {
+                match tokio::time::timeout(config.slow_timeout, client.keep_piece(request)).await {
                     Ok(Ok(_)) => return true,
                     Ok(Err(status)) if is_copy && status.code() == tonic::Code::ResourceExhausted => {
                         return false;
@@ -353,7 +315,9 @@ impl Cluster {
     async fn fetch(&self, key: &Key, body: Body, range: Range<usize>) -> Result<Bytes, Missing> {
         let memory = match range.len() {
             ..=INLINE_BYTES_MAX => None,
-            len => Some(self.bodies.reserve(len, self.config.slow_timeout).await?),
+            len => {
+                Some(self.memory.reserve(len, self.context.config.slow_timeout).await.ok_or(Missing::Full)?)
+            }
         };
         let first = u32::try_from(range.start / PIECE_BYTES).unwrap_or(u32::MAX);
         let end = u32::try_from(range.end.div_ceil(PIECE_BYTES)).unwrap_or(u32::MAX);
@@ -368,7 +332,7 @@ impl Cluster {
         let mut bytes = Vec::with_capacity(range.len());
         while let Some(piece) = pieces.next().await {
             bytes.extend_from_slice(&piece?.data);
-            self.bodies.pieces_fetched.fetch_add(1, Ordering::Relaxed);
+            self.memory.count_piece();
         }
         Ok(Bytes::from_owner(FetchedBytes { bytes, _memory: memory }))
     }
@@ -392,19 +356,21 @@ impl Cluster {
             start: range.start as u32,
             end: range.end as u32,
         };
-        let mut tries = Tries::new(self.config.request_timeout);
+        let (config, workers) = (&self.context.config, &self.workers);
+        let mut tries = Tries::new(config.request_timeout);
         loop {
-            let mut replicas = self.group(key.partition()).map(|group| group.everyone()).unwrap_or_default();
+            let mut replicas =
+                workers.group(key.partition()).map(|group| group.everyone()).unwrap_or_default();
             let fastest = *source.lock();
             replicas.sort_by_key(|worker| Some(*worker) != fastest);
-            let is_complete = replicas.iter().all(|worker| self.client(*worker).is_some());
+            let is_complete = replicas.iter().all(|worker| workers.client(*worker).is_some());
             let copies = Mutex::new(PieceCopies::new(owner, body.id, nth));
             let mut calls = Vec::new();
             for worker in replicas {
-                let Some((link, mut client)) = self.client(worker) else { continue };
+                let Some((link, mut client)) = workers.client(worker) else { continue };
                 let (request, len, copies) = (link.authorize(request.clone()), range.len(), &copies);
                 calls.push(async move {
-                    match tokio::time::timeout(self.config.slow_timeout, client.read_piece(request)).await {
+                    match tokio::time::timeout(config.slow_timeout, client.read_piece(request)).await {
                         Ok(Ok(reply)) if reply.get_ref().data.len() == len => {
                             let v1::ReadPieceReply { data, checksum } = reply.into_inner();
                             let piece = copies.lock().add(Piece { data, checksum: checksum.map(Checksum) });
@@ -446,7 +412,7 @@ impl Cluster {
     /// Sends a worker all pieces of a body, and returns whether that succeeded. Unlike
     /// [`Self::give`], it returns `false` at once if the body is already on its way to that worker.
     async fn give_once(&self, worker: WorkerIx, key: &Key, body: Body, supply: Supply) -> bool {
-        let Some(_upload) = self.bodies.begin_upload(worker, key, body) else { return false };
+        let Some(_upload) = self.uploads.begin(worker, key, body) else { return false };
         self.give(worker, key, body, supply).await
     }
 
@@ -478,21 +444,21 @@ impl Cluster {
             Some(data_type) if data_type != DataType::String => data_type,
             _ => {
                 let whole = with_bytes(row, self.fetch(&row.key, body, 0..body.len as usize).await?);
-                self.with_partition(row.key.partition(), |core| core.keep_fetched(&whole));
+                self.cores.with_partition(row.key.partition(), |core| core.keep_fetched(&whole));
                 return Ok(Arc::new(whole));
             }
         };
-        let turn = self.bodies.opening.lock().entry(row.key.clone()).or_default().clone();
+        let turn = self.opening.lock().entry(row.key.clone()).or_default().clone();
         let _turn = turn.lock().await;
         let open = self.open(row, body, data_type).await;
         // Later readers find the collection decoded in the core, or need another version.
-        self.bodies.opening.lock().remove(&row.key);
+        self.opening.lock().remove(&row.key);
         open
     }
 
     async fn open(&self, row: &Row, body: Body, data_type: DataType) -> Result<Arc<Row>, Missing> {
         let partition = row.key.partition();
-        if let Some(open) = self.with_partition(partition, |core| core.opened(row)).flatten() {
+        if let Some(open) = self.cores.with_partition(partition, |core| core.opened(row)).flatten() {
             return Ok(open);
         }
         let data = self.fetch(&row.key, body, 0..body.len as usize).await?;
@@ -501,23 +467,16 @@ impl Cluster {
             Some(Ok(open)) => Arc::new(open),
             // The command that uses the bytes reports the damage.
             _ => {
-                self.pages.pager.suspect(&row.key);
+                self.pager.suspect(&row.key);
                 return Ok(Arc::new(with_bytes(row, data)));
             }
         };
-        self.with_partition(partition, |core| core.keep_open(row, open)).ok_or(Missing::Stalled)
+        self.cores.with_partition(partition, |core| core.keep_open(row, open)).ok_or(Missing::Stalled)
     }
 
     async fn read_outline(&self, key: Key) -> Result<Option<Found>, OpError> {
-        let (tell, told) = tokio::sync::oneshot::channel();
-        let done = Box::new(move |result| drop(tell.send(result)));
-        self.start(tercet_coordinator::api::Op::Read(tercet_coordinator::api::ReadOp {
-            key,
-            level: ReadLevel::Quorum,
-            whole: false,
-            done,
-        }));
-        told.await.unwrap_or(Err(OpError::ReadUnavailable))
+        let read = |done| self.cores.read(ReadOp { key, level: ReadLevel::Quorum, whole: false, done });
+        outcome(OpError::ReadUnavailable, read).await
     }
 
     /// Replaces the large values in a page of a listing by their contents. Ends the page early if
@@ -545,7 +504,7 @@ impl Cluster {
                     Err(missing) => return Err(missing.into()),
                 }
             } else {
-                let whole = loaded_if_intact(Arc::new(row), &self.config.memory.headroom).await?;
+                let whole = loaded_if_intact(Arc::new(row), &self.context.config.memory.headroom).await?;
                 filled.push(Arc::unwrap_or_clone(whole));
             }
         }
@@ -578,37 +537,4 @@ async fn aside<T: Send + 'static>(run: impl FnOnce() -> T + Send + 'static) -> O
 fn with_bytes(row: &Row, data: Bytes) -> Row {
     let content = row.content.with_bytes(data);
     Row { key: row.key.clone(), ballot: row.ballot, clock: row.clock.clone(), content, checksum: None }
-}
-
-#[cfg(test)]
-mod tests {
-    use tercet_common::Database;
-
-    use super::*;
-
-    #[test]
-    fn a_duplicate_upload_is_refused_only_while_the_first_is_under_way() {
-        let (bodies, key) = (Bodies::new(Weak::new(), 1 << 20), Key::new(Database::ZERO, "k").unwrap());
-        let body = Body::new(BodyId::new(tercet_common::Incarnation(1), 1), 1);
-        let begin = |worker| bodies.begin_upload(worker, &key, body);
-        let first = begin(0).unwrap();
-        assert!(begin(0).is_none() && begin(1).is_some());
-        drop(first);
-        assert!(begin(0).is_some());
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_fetch_waits_for_memory_while_others_make_progress() {
-        let (bodies, timeout) = (Bodies::new(Weak::new(), 1 << 20), Duration::from_secs(2));
-        let all = bodies.reserve(usize::MAX, timeout).await.unwrap();
-        assert_eq!(bodies.reserve(1, timeout).await.err(), Some(Missing::Full));
-        let slow_fetch = async {
-            for _ in 0..10 {
-                tokio::time::sleep(timeout / 3).await;
-                bodies.pieces_fetched.fetch_add(1, Ordering::Relaxed);
-            }
-            drop(all);
-        };
-        assert!(tokio::join!(bodies.reserve(1, timeout), slow_fetch).0.is_ok());
-    }
 }

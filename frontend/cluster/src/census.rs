@@ -4,7 +4,6 @@
 //! An exact size needs a checkpoint, so it is taken only once the writes have stopped. After a
 //! failover, the new frontend shows its predecessor's count until it has one of its own.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -14,9 +13,9 @@ use tercet_coordinator::api::{Accuracy, KeyCount, KeyCounts, OpError};
 use tercet_proto::v1::DatabaseCount;
 use tercet_scheduler::Job;
 
-use super::Cluster;
-use super::scan::count;
-use super::scan::exact::{self, ExactCount};
+use crate::context::Context;
+use crate::scan::exact::{self, ExactCount};
+use crate::scan::{Scans, count};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The usual time between two counts, unless many writes follow a quiet time.
@@ -32,6 +31,8 @@ const FEW_KEYS: u64 = 1_000;
 
 /// The last count of the keys in each database, and the number of writes by which its age is
 /// judged.
+///
+/// Invariant: a count replaces only one that began before it, or at the same write and is no more reliable.
 #[derive(Default)]
 pub(super) struct Census {
     /// The number of writes and flushes that have ended. A count is outdated if this has risen
@@ -114,94 +115,95 @@ impl Census {
             *last = Some(counted);
         }
     }
-}
 
-impl Cluster {
-    pub(super) async fn count(self: &Arc<Self>, accuracy: Accuracy) -> Result<KeyCounts, OpError> {
+    pub(super) async fn count(
+        &self,
+        context: &Context,
+        scans: &Scans,
+        accuracy: Accuracy,
+    ) -> Result<KeyCounts, OpError> {
         match accuracy {
-            Accuracy::Any => return self.last_count().await,
+            Accuracy::Any => return self.last_count(scans).await,
             Accuracy::Recent => {
-                if let Some(counts) = self.recent_count().await? {
+                if let Some(counts) = self.recent_count(context, scans).await? {
                     return Ok(counts);
                 }
             }
             Accuracy::ExactKeys | Accuracy::ExactKeysAndBytes => {}
         }
-        let writes = self.census.writes();
-        let ExactCount { counts, has_exact_bytes } = exact::count(self, accuracy).await?;
+        let writes = self.writes();
+        let ExactCount { counts, has_exact_bytes } = exact::count(scans, accuracy).await?;
         let basis = if has_exact_bytes { Basis::Exact } else { Basis::Estimate };
-        self.census.record(Counted { counts: counts.clone(), writes, basis });
+        self.record(Counted { counts: counts.clone(), writes, basis });
         Ok(counts)
     }
 
-    async fn estimate(&self, job: Option<Job>) -> Result<KeyCounts, OpError> {
-        let writes = self.census.writes();
-        let counts = count::at_workers(self, Accuracy::Any, &[], UnixMillis::now(), job).await?;
-        self.census.record(Counted { counts: counts.clone(), writes, basis: Basis::Estimate });
+    async fn estimate(&self, scans: &Scans, job: Option<Job>) -> Result<KeyCounts, OpError> {
+        let writes = self.writes();
+        let counts = count::at_workers(scans, Accuracy::Any, &[], UnixMillis::now(), job).await?;
+        self.record(Counted { counts: counts.clone(), writes, basis: Basis::Estimate });
         Ok(counts)
     }
 
     /// `None` if an exact count is needed. That is slow beside a long log, so a new frontend tries an estimate first.
-    async fn recent_count(&self) -> Result<Option<KeyCounts>, OpError> {
-        let retired = self.numbering.layout().retired;
-        let recent = || self.census.recent(|stored| !retired.contains(&stored));
+    async fn recent_count(&self, context: &Context, scans: &Scans) -> Result<Option<KeyCounts>, OpError> {
+        let retired = context.numbering.layout().retired;
+        let recent = || self.recent(|stored| !retired.contains(&stored));
         match recent() {
-            None => self.last_count().await.map(|_| recent()),
+            None => self.last_count(scans).await.map(|_| recent()),
             counts => Ok(counts),
         }
     }
 
     /// Returns this frontend's last count of keys in wire format, for its successor to pass to
-    /// [`Self::inherit_count`].
-    pub fn count_to_inherit(&self) -> Vec<DatabaseCount> {
+    /// [`Self::inherit`].
+    pub(super) fn to_wire(&self) -> Vec<DatabaseCount> {
         let to_wire = |(database, KeyCount { live, expiring, bytes }): (Database, _)| DatabaseCount {
             database: database.get().into(),
             live,
             expiring,
             bytes,
         };
-        self.census.last().into_iter().flatten().map(to_wire).collect()
+        self.last().into_iter().flatten().map(to_wire).collect()
     }
 
-    /// Adopts the previous active frontend's count of keys. This lets INFO answer at once after a
-    /// failover, when all clients connect and ask.
-    pub fn inherit_count(&self, counts: &[DatabaseCount]) {
+    /// Adopts the previous active frontend's count of keys.
+    pub(super) fn inherit(&self, counts: &[DatabaseCount]) {
         if let Some(counts) = counts.iter().map(count::from_wire).collect() {
-            self.census.record(Counted { counts, writes: 0, basis: Basis::Inherited });
+            self.record(Counted { counts, writes: 0, basis: Basis::Inherited });
         }
     }
 
     /// Returns this frontend's last count of keys, however old. If it has none, it asks the workers
     /// for an estimate.
-    async fn last_count(&self) -> Result<KeyCounts, OpError> {
-        let _first = self.census.first.lock().await;
-        match self.census.last() {
+    async fn last_count(&self, scans: &Scans) -> Result<KeyCounts, OpError> {
+        let _first = self.first.lock().await;
+        match self.last() {
             Some(counts) => Ok(counts),
-            None => self.estimate(None).await,
+            None => self.estimate(scans, None).await,
         }
     }
 
     /// Keeps the count recent, for as long as it is polled.
-    pub(crate) async fn run_census(self: &Arc<Self>) {
+    pub(crate) async fn run(&self, context: &Context, scans: &Scans) {
         let (mut counted_at, mut was_quiet, mut writes_seen) = (None::<Instant>, true, 0);
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            let (written, keys, was_exact) =
-                self.census.last.lock().as_ref().map_or((u64::MAX, 0, false), |last| {
-                    (self.census.writes() - last.writes, total(&last.counts), last.basis == Basis::Exact)
-                });
-            let are_writing = std::mem::replace(&mut writes_seen, self.census.writes()) != writes_seen;
+            let (written, keys, was_exact) = self.last.lock().as_ref().map_or((u64::MAX, 0, false), |last| {
+                (self.writes() - last.writes, total(&last.counts), last.basis == Basis::Exact)
+            });
+            let are_writing = std::mem::replace(&mut writes_seen, self.writes()) != writes_seen;
             let is_due = counted_at.is_none_or(|at| at.elapsed() >= interval(keys, written, are_writing))
                 || was_quiet && written >= FEW_KEYS;
-            if !self.is_recovered() || !is_due || was_exact && written == 0 {
+            if !context.readiness.is_serving() || !is_due || was_exact && written == 0 {
                 continue;
             }
             let counted = match written {
-                0 => self.count(Accuracy::ExactKeysAndBytes).await,
-                _ => self.estimate(Some(Job::KeyCount)).await,
+                0 => self.count(context, scans, Accuracy::ExactKeysAndBytes).await,
+                _ => self.estimate(scans, Some(Job::KeyCount)).await,
             };
             // After a failure the last count stays.
-            self.hub.background().note("counting the keys", counted);
+            context.hub.background().note("counting the keys", counted);
             (counted_at, was_quiet) = (Some(Instant::now()), written < FEW_KEYS);
         }
     }

@@ -1,256 +1,354 @@
 //! Feeds events to the cores, and carries out their decisions.
+//!
+//! Partitions are spread over a few cores, each behind its own lock. A task with an event (an
+//! operation, a batch of replies, a tick) takes the lock, feeds the core, and queues its requests
+//! on the links. It hands the results on after unlocking.
 
+mod load;
+mod locked;
+mod operations;
+mod rounds;
+mod timers;
+
+use std::collections::HashSet;
 use std::mem::take;
-use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
-use parking_lot::MappedMutexGuard;
-use smallvec::SmallVec;
-use tercet_common::{Key, PartitionId, UnixMillis};
-use tercet_coordinator::databases::numbering::{Layout, NO_EXPIRY};
-use tercet_core::{CallId, Completion, Core, Counts, Ended, Outgoing, SideEffects, WorkerIx};
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use tercet_common::body::INLINE_BYTES_MAX;
+use tercet_common::pages::Pager;
+use tercet_common::{Key, PartitionId, ReplicaReply, UnixMillis, time};
+use tercet_core::{
+    CallId, Completion, Core, Counts, Ended, FilterBudget, Lacking, Missed, Outgoing, Packing, SideEffects,
+    Transfer, Tuning, WorkerIx,
+};
 use tercet_links::link::MoreRequests;
 use tercet_os::fail_stop::or_abort;
 
-use super::{Cluster, Formed};
+use self::load::Load;
+pub(crate) use self::locked::LockedCores;
+pub(crate) use self::operations::outcome;
+use self::rounds::Rounds;
+use self::timers::Timers;
+use crate::context::Context;
+use crate::roster::{Peer, RingState};
+use crate::shares;
+use crate::workers::Workers;
 
-/// The links whose new requests have yet to be flushed.
-#[derive(Default)]
-pub(super) struct Unflushed {
-    /// One bit for each worker, modulo 64.
-    workers: u64,
+/// Threads spend less than half of their time in a core, and each further core adds a request to every round of
+/// read-index checks.
+const THREADS_PER_CORE: usize = 2;
+const CORES_MAX: usize = 8;
+
+/// Bloom filters may take `owner-cache-bytes` divided by this number, in addition to the owner cache itself.
+const FILTER_SHARE: usize = 2;
+/// How long an operation waits without a reachable quorum. It outlasts the brief breaker openings
+/// of an overloaded worker while another one is dead.
+const QUORUM_GRACE: Duration = Duration::from_secs(2);
+
+/// The receiver of those decisions of the cores that concern other parts of the engine.
+pub(crate) trait Outputs: Send + Sync {
+    /// Reports that operations on single keys wait at these pinned keys. It is called under the core's lock.
+    fn parked(&self, keys: Vec<Key>);
+    /// Starts the work on large values that a core has requested. It is called under the core's lock.
+    fn start_jobs(&self, transfers: Vec<Transfer>, lacking: Vec<Lacking>, packings: Vec<Packing>);
+    /// Takes the results of one event, and must deliver its completions. It is called after the core is unlocked.
+    fn finished(&self, results: Results);
 }
 
-impl Unflushed {
-    pub(super) fn flush(self, formed: &Formed, more_requests: MoreRequests) {
-        if self.workers != 0 {
-            let now = Instant::now();
-            formed.roster.with_links(|peers| {
-                for peer in peers.iter().filter(|peer| self.workers & (1 << (peer.ix % 64)) != 0) {
-                    peer.link.flush(more_requests, now);
+/// The results of one event of a core. See [`tercet_core::Outbox`].
+pub(crate) struct Results {
+    pub(crate) completions: Vec<Completion>,
+    /// The number of operations that are still under way, or `None` if there are no completions.
+    pub(crate) operations_left: Option<usize>,
+    pub(crate) ended: Vec<Ended>,
+    pub(crate) missed: Vec<(WorkerIx, Missed)>,
+    pub(crate) tombstones: Vec<Key>,
+    pub(crate) counts: Counts,
+    pub(crate) side_effects: SideEffects,
+    /// The time of the event, since the origin.
+    pub(crate) now: Duration,
+}
+
+/// The cores of a shard, each behind its own lock.
+///
+/// Invariant: each partition belongs to one core for good. After each event, the core's requests are in the links'
+/// queues, and its timer and its reads are noted, before any other event reaches that core. [`LockedCores`] may leave
+/// that to the next event, which it then causes.
+pub(crate) struct Cores {
+    context: Arc<Context>,
+    workers: Arc<Workers>,
+    outputs: Weak<dyn Outputs>,
+    /// A cell is empty before the cluster has formed, and once the tenure has ended, so that no operation can wait in
+    /// a core without timers.
+    cells: Vec<Mutex<Option<Core>>>,
+    timers: Timers,
+    rounds: Rounds,
+    pub(crate) load: Load,
+}
+
+/// The workers whose links have new requests that are yet to be flushed, with one bit for each index modulo 64.
+type Unflushed = u64;
+
+impl Cores {
+    /// Makes room for as many cores as the runtime's threads can use. They exist from [`Self::form`] on.
+    pub(crate) fn new(context: Arc<Context>, workers: Arc<Workers>, outputs: Weak<dyn Outputs>) -> Self {
+        let threads =
+            tokio::runtime::Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
+        let count = threads.div_ceil(THREADS_PER_CORE).clamp(1, CORES_MAX.min(context.partitions.count()));
+        let (cells, timers) = ((0..count).map(|_| Mutex::new(None)).collect(), Timers::new(count));
+        Self { context, workers, outputs, cells, timers, rounds: Rounds::default(), load: Load::default() }
+    }
+
+    pub(crate) fn tuning(&self) -> Tuning {
+        let config = &self.context.config;
+        Tuning {
+            hedge_after: config.hedge_after,
+            replica_timeout: config.replica_timeout,
+            request_timeout: config.request_timeout,
+            slow_timeout: config.slow_timeout,
+            quorum_grace: QUORUM_GRACE,
+            value_bytes_max: config.value_bytes_max,
+            collection_len_max: config.collection_len_max,
+            collection_bytes_max: config.collection_bytes_max,
+            inline_bytes_max: INLINE_BYTES_MAX,
+            cache_bytes: config.owner_cache_bytes / self.cells.len(),
+            opened_bytes: shares::opened_bytes(config) / self.cells.len(),
+        }
+    }
+
+    /// Creates the cores for the first ring, whose members are `peers`.
+    pub(crate) fn form(&self, ring: &RingState, peers: &[Peer], pager: &Arc<Pager>) {
+        let Context { config, me, numbering, .. } = &*self.context;
+        let filters = FilterBudget::new(config.owner_cache_bytes / FILTER_SHARE);
+        for cell in 0..self.cells.len() {
+            let mine = self.partitions_of(cell).map(|id| (id, ring.group(id)));
+            let names = peers.iter().map(|peer| peer.id.clone()).collect();
+            let mut core = Core::new(*me, self.tuning(), pager.clone(), names, mine);
+            if config.owner_cache_bytes > 0 {
+                core.keep_filters(filters.clone());
+            }
+            let log = numbering.names().partition();
+            core.use_leases(config.read_lease, Box::new(time::uptime), Some((log, ring.group(log))));
+            assert!(self.cells[cell].lock().replace(core).is_none(), "the cores are formed once");
+        }
+    }
+
+    /// Gives the cores a later ring, and first the members that are `new` in it.
+    pub(crate) fn reconfigure(&self, ring: &RingState, new: &[Peer]) {
+        for peer in new {
+            self.each(|core| _ = core.add_worker(peer.id.clone()));
+        }
+        for cell in 0..self.cells.len() {
+            self.with_core(cell, |core| {
+                // The leases of every core depend on the log's partition.
+                for id in self.partitions_of(cell).chain([self.context.numbering.names().partition()]) {
+                    core.reconfigure(id, ring.group(id));
                 }
             });
         }
     }
-}
 
-impl Cluster {
-    /// The core that serves a partition.
-    pub(super) fn cell_of(&self, id: PartitionId) -> usize {
-        id.index() % self.cores
-    }
-
-    /// The partitions that a core serves.
-    pub(super) fn partitions_of(&self, cell: usize) -> impl Iterator<Item = PartitionId> {
-        self.partitions.iter().filter(move |id| self.cell_of(*id) == cell)
-    }
-
-    /// Runs `event` on a partition's core; `None` before the cluster has formed, and after its end.
-    pub(crate) fn with_partition<T>(&self, id: PartitionId, event: impl FnOnce(&mut Core) -> T) -> Option<T> {
-        self.with_core(self.formed()?, self.cell_of(id), event)
-    }
-
-    /// Runs `event` for each of these partitions, locking each core once.
-    pub(crate) fn with_partitions(
-        &self,
-        partitions: &[PartitionId],
-        mut event: impl FnMut(&mut Core, PartitionId),
-    ) {
-        let Some(formed) = self.formed() else { return };
-        for cell in 0..formed.cells.len() {
-            let mut mine = partitions.iter().filter(|id| self.cell_of(**id) == cell).peekable();
-            if mine.peek().is_some() {
-                self.with_core(formed, cell, |core| mine.for_each(|id| event(core, *id)));
-            }
-        }
-    }
-
-    /// Takes and releases the lock of each of this shard's cores. If one is never released, this call blocks too, so that
-    /// the caller's check of progress does not take a stuck shard for a healthy one.
-    pub fn check_cores(&self) {
-        self.formed().iter().flat_map(|formed| &formed.cells).for_each(|cell| drop(cell.core.lock()));
-    }
-
-    pub(super) fn each_core(&self, mut event: impl FnMut(&mut Core)) {
-        if let Some(formed) = self.formed() {
-            for cell in 0..formed.cells.len() {
-                self.with_core(formed, cell, &mut event);
-            }
-        }
-    }
-
-    /// Drops every operation that is still open. Each then answers by itself, and frees what it holds.
-    pub fn end(&self) {
-        self.transactor.end();
-        for cell in self.formed().iter().flat_map(|formed| &formed.cells) {
-            let core = cell.core.lock().take();
+    /// Drops the cores, and with them every operation that is still open.
+    pub(crate) fn end(&self) {
+        for cell in &self.cells {
+            let core = cell.lock().take();
             if let Some(caches) = core.and_then(Core::into_large_caches) {
                 drop(tercet_os::thread::spawn_blocking(move || drop(caches)));
             }
         }
     }
 
-    /// Feeds one core and carries out what it decides. After [`Self::end`] it drops the event.
-    pub(super) fn with_core<T>(
-        &self,
-        formed: &Formed,
-        cell: usize,
-        event: impl FnOnce(&mut Core) -> T,
-    ) -> Option<T> {
-        let mut unflushed = Unflushed::default();
-        let result = self.feed(formed, cell, &mut unflushed, event);
-        let is_alone = self.in_flight.load(Ordering::Relaxed) <= 1;
-        unflushed.flush(formed, if is_alone { MoreRequests::Unlikely } else { MoreRequests::Likely });
+    /// The index of the core that serves a partition.
+    fn cell_of(&self, id: PartitionId) -> usize {
+        id.index() % self.cells.len()
+    }
+
+    /// The partitions that a core serves.
+    fn partitions_of(&self, cell: usize) -> impl Iterator<Item = PartitionId> {
+        self.context.partitions.iter().filter(move |id| self.cell_of(*id) == cell)
+    }
+
+    fn lock(&self, cell: usize) -> Option<MappedMutexGuard<'_, Core>> {
+        MutexGuard::try_map(self.cells[cell].lock(), Option::as_mut).ok()
+    }
+
+    /// Locks one core after the other, for calls that decide nothing. Events go through [`Self::each`].
+    pub(crate) fn iter(&self) -> impl Iterator<Item = MappedMutexGuard<'_, Core>> {
+        (0..self.cells.len()).filter_map(|cell| self.lock(cell))
+    }
+
+    /// Returns each pair of a partition and a replica that has yet to answer a write to that partition.
+    pub(crate) fn being_written(&self) -> HashSet<(PartitionId, WorkerIx)> {
+        self.iter().flat_map(|core| core.being_written().collect::<Vec<_>>()).collect()
+    }
+
+    /// Returns the number of partitions that this frontend owns at present.
+    pub(crate) fn owned(&self) -> usize {
+        self.iter().map(|core| core.owned()).sum()
+    }
+
+    pub(crate) fn owns_all(&self) -> bool {
+        self.owned() == self.context.partitions.count()
+    }
+
+    /// Runs `event` on a partition's core; `None` before the cluster has formed, and after its end.
+    pub(crate) fn with_partition<T>(&self, id: PartitionId, event: impl FnOnce(&mut Core) -> T) -> Option<T> {
+        self.with_core(self.cell_of(id), event)
+    }
+
+    /// Runs `event` for each of these partitions, locking each core once.
+    pub(crate) fn with_partitions(&self, ids: &[PartitionId], mut event: impl FnMut(&mut Core, PartitionId)) {
+        for cell in 0..self.cells.len() {
+            let mut mine = ids.iter().filter(|id| self.cell_of(**id) == cell).peekable();
+            if mine.peek().is_some() {
+                self.with_core(cell, |core| mine.for_each(|id| event(core, *id)));
+            }
+        }
+    }
+
+    /// Runs `event` on one core after the other.
+    pub(crate) fn each(&self, mut event: impl FnMut(&mut Core)) {
+        (0..self.cells.len()).for_each(|cell| _ = self.with_core(cell, &mut event));
+    }
+
+    /// Hands a worker's replies to the cores. The top byte of a reply's id is the index of the core that made the call.
+    pub(crate) fn replies(&self, worker: WorkerIx, mut replies: Vec<(u64, ReplicaReply)>) {
+        let cell_of = |(id, _): &(u64, ReplicaReply)| (id >> CallId::BITS) as usize;
+        let call_of = |id: u64| CallId::from_raw(id & ((1 << CallId::BITS) - 1));
+        // The sort is stable, so each core gets its replies in their order.
+        replies.sort_by_key(cell_of);
+        while let Some(cell) = replies.last().map(cell_of) {
+            let theirs = replies.drain(replies.partition_point(|reply| cell_of(reply) < cell)..);
+            if cell >= self.cells.len() {
+                tracing::warn!(worker, "reply to a request that was never made");
+                continue;
+            }
+            self.with_core(cell, |core| {
+                core.expect(theirs.as_slice().iter().map(|(id, _)| call_of(*id)));
+                theirs.for_each(|(id, reply)| core.reply(call_of(id), reply));
+            });
+        }
+    }
+
+    /// Runs the cores' timers, for as long as it is polled.
+    pub(crate) async fn run_timers(&self) {
+        self.timers.run(self.context.origin, |cell| _ = self.with_core(cell, Core::tick)).await;
+    }
+
+    /// Begins a round of read-index checks on all waiting cores whenever the previous round has
+    /// ended. Runs for as long as it is polled.
+    pub(crate) async fn run_rounds(&self) {
+        let (mut number, mut was_alone) = (0usize, true);
+        loop {
+            self.rounds.changed().await;
+            self.load.await_other_clients(&mut was_alone).await;
+            let ((begins, cells), mut unflushed, mut has_begun) = (self.rounds.next(), 0, false);
+            for cell in cells {
+                self.feed(cell, &mut unflushed, |core| match begins {
+                    true => has_begun |= core.prove_in_round(number),
+                    // Reads that miss the cache need no round.
+                    false => core.look_up(),
+                });
+            }
+            number = number.wrapping_add(has_begun.into());
+            self.flush(unflushed, MoreRequests::Unlikely);
+        }
+    }
+
+    /// Feeds one core and carries out what it decides. If the cell is empty, it drops the event.
+    fn with_core<T>(&self, cell: usize, event: impl FnOnce(&mut Core) -> T) -> Option<T> {
+        let mut unflushed = 0;
+        let result = self.feed(cell, &mut unflushed, event);
+        self.flush(unflushed, self.load.more_requests());
         result
     }
 
     /// Like [`Self::with_core`], but the caller flushes the links.
-    pub(super) fn feed<T>(
+    fn feed<T>(
         &self,
-        formed: &Formed,
         cell: usize,
         unflushed: &mut Unflushed,
         event: impl FnOnce(&mut Core) -> T,
     ) -> Option<T> {
-        let (mut core, now) = (formed.cells[cell].lock()?, Instant::now());
+        let (mut core, now) = (self.lock(cell)?, Instant::now());
         let time_of_day = UnixMillis::now();
-        core.at(now - self.origin, time_of_day);
-        core.expire_by(self.expiry_time(time_of_day));
+        core.at(now - self.context.origin, time_of_day);
+        core.expire_by(self.context.expiry_time(time_of_day));
         let result = or_abort(|| event(&mut core));
-        self.carry_out(formed, (cell, core), now, unflushed);
+        self.carry_out(cell, core, now, unflushed);
         Some(result)
     }
 
-    /// Queues a core's requests, unlocks it, and delivers its completions.
+    /// Queues a core's requests, unlocks it, and hands its results on.
     fn carry_out(
         &self,
-        formed: &Formed,
-        (cell, mut core): (usize, MappedMutexGuard<'_, Core>),
+        cell: usize,
+        mut core: MappedMutexGuard<'_, Core>,
         now: Instant,
         unflushed: &mut Unflushed,
     ) {
         if core.out.internal_operations > 0 {
-            self.in_flight.fetch_add(take(&mut core.out.internal_operations), Ordering::Relaxed);
+            self.load.started(take(&mut core.out.internal_operations));
         }
-        take(&mut core.out.in_doubt_bases).into_iter().for_each(|key| self.doubt(key));
+        take(&mut core.out.in_doubt_bases).into_iter().for_each(|key| self.context.doubt(key));
         if !core.out.sends.is_empty() {
-            or_abort(|| push_all(&mut core, formed, cell, now, unflushed));
+            or_abort(|| self.push_all(&mut core, cell, now, unflushed));
         }
-        let next = core.next_timer().map_or(u64::MAX, |at| at.as_micros() as u64);
-        let before = formed.cells[cell].next_timer.swap(next, Ordering::Relaxed);
-        if before == u64::MAX && next != u64::MAX {
-            self.timers_set.notify_one();
-        }
-        self.rounds.note(cell, &mut core);
+        self.timers.note(cell, core.next_timer());
+        self.rounds.note(cell, take(&mut core.out.read_index_due), core.is_proving());
         let out = &mut core.out;
+        let has_jobs = !out.transfers.is_empty() || !out.lacking.is_empty() || !out.packings.is_empty();
+        let has_results = out.has_results();
+        let has_outputs = has_results || has_jobs || !out.parked.is_empty();
+        let Some(outputs) = has_outputs.then(|| self.outputs.upgrade()).flatten() else { return };
         if !out.parked.is_empty() {
-            self.transactor.parked(take(&mut out.parked));
+            outputs.parked(take(&mut out.parked));
         }
-        if !out.transfers.is_empty() || !out.lacking.is_empty() || !out.packings.is_empty() {
-            self.bodies.start(take(&mut out.transfers), take(&mut out.lacking), take(&mut out.packings));
+        if has_jobs {
+            outputs.start_jobs(take(&mut out.transfers), take(&mut out.lacking), take(&mut out.packings));
         }
-        if !out.has_results() {
-            return;
+        if !has_results {
+            return drop(core);
         }
         let (completions, ended, missed) =
             (take(&mut out.completions), take(&mut out.ended), take(&mut out.missed));
         let (counts, side_effects) = (take(&mut out.counts), take(&mut out.side_effects));
         let tombstones = take(&mut out.tombstones);
         drop(core);
-
-        if !tombstones.is_empty() {
-            self.remember_names(&tombstones);
-            self.healing.deleted(&tombstones);
-        }
-        self.account(formed, &completions, &ended, &counts, now);
-        if !missed.is_empty() {
-            let workers: SmallVec<[WorkerIx; 4]> = missed.iter().map(|(worker, _)| *worker).collect();
-            // Queue it first, so that healing never hears of a miss that the queue does not have
-            // yet.
-            formed.repairs.add(missed);
-            self.healing.missed(workers);
-        }
-        // First, so that `expired` precedes the events of the write that has replaced the key.
-        self.announce(side_effects);
-        for completion in completions {
-            self.bodies.deliver(completion);
-        }
+        let operations_left = (!completions.is_empty()).then(|| self.load.completed(completions.len()));
+        let now = now - self.context.origin;
+        let results =
+            Results { completions, operations_left, ended, missed, tombstones, counts, side_effects, now };
+        outputs.finished(results);
     }
 
-    /// The time by which clients' keys expire. Until the log is recovered, the cluster may be a follower.
-    pub(super) fn expiry_time(&self, now: UnixMillis) -> UnixMillis {
-        if self.transactor.knows_layout() && !self.numbering.keeps_expired() { now } else { NO_EXPIRY }
-    }
-
-    /// Tells the search indexes and the followers that an in-doubt write of this stored key may take effect.
-    pub(crate) fn doubt(&self, key: Key) {
-        self.hub.changes().record_doubt(&self.numbering.get().shown_key(key));
-    }
-
-    fn announce(&self, SideEffects { expired, doubtful, had_rival }: SideEffects) {
-        if had_rival {
-            self.hub.tracking().invalidate_all();
-        }
-        self.hub.tracking().invalidate(&doubtful, None);
-        if !expired.is_empty() {
-            // Clients hear nothing of the keys of a retired database, which is being emptied.
-            let Layout { numbering, retired, .. } = self.numbering.layout();
-            let expired = expired.into_iter().filter(|key| !retired.contains(&key.database()));
-            let shown = |key| numbering.shown_key(key);
-            self.hub.expired(&expired.map(shown).collect::<Vec<_>>());
-        }
-    }
-
-    fn account(
-        &self,
-        formed: &Formed,
-        completions: &[Completion],
-        ended: &[Ended],
-        counts: &Counts,
-        now: Instant,
-    ) {
-        if !completions.is_empty() {
-            let left = self.in_flight.fetch_sub(completions.len(), Ordering::Relaxed) - completions.len();
-            let has_succeeded = |done: &Completion| {
-                matches!(
-                    done,
-                    Completion::Read { result: Ok(_), .. } | Completion::Write { outcome: Ok(_), .. }
-                )
-            };
-            if !self.is_recovered() && completions.iter().any(has_succeeded) {
-                self.traffic.recovered.fetch_add(1, Ordering::Relaxed);
-            }
-            let is_write =
-                |done: &&Completion| matches!(done, Completion::Write { .. } | Completion::Flush { .. });
-            self.census.wrote(completions.iter().filter(is_write).count() as u64 + counts.expired);
-            self.instruments.completions(completions, now - self.origin, left);
-        }
-        self.instruments.calls(ended);
-        self.healing.time_calls(ended, now - self.origin);
-        if counts.expired > 0 {
-            self.expired_keys.fetch_add(counts.expired, Ordering::Relaxed);
-        }
-        self.healing.count_expiries(counts);
-        self.instruments.counts(counts);
-        for call in ended.iter().filter(|c| c.outcome == tercet_core::CallOutcome::Timeout) {
-            if let Some(peer) = formed.roster.get(call.worker) {
-                peer.link.timed_out(self);
-            }
-        }
-    }
-}
-
-/// Moves requests into the links' queues; a full queue is a refusal, which may make more requests.
-fn push_all(core: &mut Core, formed: &Formed, cell: usize, now: Instant, unflushed: &mut Unflushed) {
-    formed.roster.with_links(|peers| {
-        while !core.out.sends.is_empty() {
-            for Outgoing { worker, call, request, priority } in take(&mut core.out.sends) {
-                let id = (cell as u64) << CallId::BITS | call.raw();
-                match peers[usize::from(worker)].link.push(id, request, priority, now) {
-                    Ok(()) => unflushed.workers |= 1 << (worker % 64),
-                    Err(_) => core.not_sent(call),
+    /// Moves requests into the links' queues; a full queue is a refusal, which may make more requests.
+    fn push_all(&self, core: &mut Core, cell: usize, now: Instant, unflushed: &mut Unflushed) {
+        self.workers.roster.with_links(|peers| {
+            while !core.out.sends.is_empty() {
+                for Outgoing { worker, call, request, priority } in take(&mut core.out.sends) {
+                    let id = (cell as u64) << CallId::BITS | call.raw();
+                    match peers[usize::from(worker)].link.push(id, request, priority, now) {
+                        Ok(()) => *unflushed |= 1 << (worker % 64),
+                        Err(_) => core.not_sent(call),
+                    }
                 }
             }
+        });
+    }
+
+    fn flush(&self, unflushed: Unflushed, more_requests: MoreRequests) {
+        if unflushed != 0 {
+            let now = Instant::now();
+            self.workers.roster.with_links(|peers| {
+                let peers = peers.iter().filter(|peer| unflushed & (1 << (peer.ix % 64)) != 0);
+                peers.for_each(|peer| peer.link.flush(more_requests, now));
+            });
         }
-    });
+    }
 }
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tercet_common::sync::{Changes, SYNC_ENTRIES_MAX};
 use tercet_common::{
     Ballot, Databases, Key, KeyHash, PartitionId, Refusal, ReplicaReply, ReplicaRequest, Row, SyncReply,
@@ -14,14 +15,45 @@ use tercet_coordinator::OpError;
 use tercet_coordinator::inspect::{Inspect, KeyNames};
 use tercet_core::WorkerIx;
 use tercet_core::transactions::{self, LoggedKey, Selection};
+use tercet_links::link::Link;
+use tercet_membership::MembershipHandle;
 use tercet_ring::{Member, RingConfig};
 
-use super::Cluster;
+use crate::transactor::Transactor;
+use crate::workers::Workers;
 
 /// A change feed counts as open for this long after it has looked at the journals.
 const FEED_OPEN_FOR: Duration = Duration::from_secs(60);
 
-impl Cluster {
+/// Serves change feeds, and keeps what they need between two looks at the journals.
+pub(crate) struct Inspector {
+    membership: Arc<MembershipHandle>,
+    workers: Arc<Workers>,
+    transactor: Arc<Transactor>,
+    key_names: KeyNames,
+    /// When a change feed last looked at the workers' journals.
+    feed_polled_at: Mutex<Option<Instant>>,
+}
+
+impl Inspector {
+    pub(crate) fn new(
+        membership: &Arc<MembershipHandle>,
+        workers: &Arc<Workers>,
+        transactor: &Arc<Transactor>,
+    ) -> Arc<Self> {
+        let (membership, workers, transactor) = (membership.clone(), workers.clone(), transactor.clone());
+        let (key_names, feed_polled_at) = Default::default();
+        Arc::new(Self { membership, workers, transactor, key_names, feed_polled_at })
+    }
+
+    fn find(&self, worker: &Member) -> Option<WorkerIx> {
+        self.workers.roster.find(&worker.id, &worker.uuid)
+    }
+
+    fn link(&self, worker: &Member) -> Option<Arc<Link>> {
+        Some(self.workers.roster.get(self.find(worker)?)?.link)
+    }
+
     /// Whether a change feed reads the workers' journals through this shard.
     pub(crate) fn has_change_feed(&self) -> bool {
         self.feed_polled_at.lock().is_some_and(|at| at.elapsed() < FEED_OPEN_FOR)
@@ -41,7 +73,7 @@ impl Cluster {
         tombstones: &[(KeyHash, Ballot)],
     ) {
         // All replicas collect the same tombstones, so one of them is enough.
-        if self.group(partition).is_none_or(|group| group.replicas.first() != Some(&worker)) {
+        if self.workers.group(partition).is_none_or(|group| group.replicas.first() != Some(&worker)) {
             return;
         }
         let mut hashes: Vec<_> = tombstones.iter().map(|(hash, _)| *hash).collect();
@@ -65,7 +97,7 @@ impl Cluster {
         partition: PartitionId,
         hashes: &[KeyHash],
     ) -> Option<Vec<Option<Row>>> {
-        let (mut asked, epoch) = (hashes.len().min(SYNC_ENTRIES_MAX), self.group(partition)?.epoch);
+        let (mut asked, epoch) = (hashes.len().min(SYNC_ENTRIES_MAX), self.workers.group(partition)?.epoch);
         loop {
             match self
                 .query(worker, SyncRequest::Fetch { partition, epoch, hashes: hashes[..asked].to_vec() })
@@ -81,7 +113,7 @@ impl Cluster {
 
     async fn query(&self, worker: WorkerIx, request: SyncRequest) -> Option<Result<SyncReply, Refusal>> {
         const TIMEOUT: Duration = Duration::from_secs(5);
-        match self.ask(worker, ReplicaRequest::Sync(Box::new(request)), TIMEOUT).await? {
+        match self.workers.ask(worker, ReplicaRequest::Sync(Box::new(request)), TIMEOUT).await? {
             ReplicaReply::Synced(reply) => Some(Ok(*reply)),
             ReplicaReply::Refused(refusal) => Some(Err(refusal)),
             _ => None,
@@ -89,21 +121,20 @@ impl Cluster {
     }
 }
 
-impl Inspect for Cluster {
+impl Inspect for Inspector {
     fn ring(&self) -> Option<Arc<RingConfig>> {
-        Some(self.formed()?.ring().config.clone())
+        Some(self.workers.ring()?.config.clone())
     }
 
     fn journal_end(&self, worker: &Member) -> Option<u64> {
-        let link = self.formed()?.roster.get(self.find_worker(&worker.id, &worker.uuid)?)?.link;
+        let link = self.link(worker)?;
         let members = self.membership.members_now();
         let seen = members.get(&worker.id)?.seen.as_ref().filter(|seen| seen.identity.uuid == worker.uuid)?;
         Some(seen.journal_seq.max(link.journal_seq()))
     }
 
     fn answered_end(&self, worker: &Member) -> Option<u64> {
-        let link = self.formed()?.roster.get(self.find_worker(&worker.id, &worker.uuid)?)?.link;
-        Some(link.journal_seq()).filter(|seq| *seq > 0)
+        Some(self.link(worker)?.journal_seq()).filter(|seq| *seq > 0)
     }
 
     fn note_feed(&self) {
@@ -113,7 +144,7 @@ impl Inspect for Cluster {
     fn journal<'a>(&'a self, worker: &'a Member, since: u64) -> BoxFuture<'a, Option<Changes>> {
         Box::pin(async move {
             let request = SyncRequest::Changes { since, limit: SYNC_ENTRIES_MAX as u32 };
-            match self.query(self.find_worker(&worker.id, &worker.uuid)?, request).await? {
+            match self.query(self.find(worker)?, request).await? {
                 Ok(SyncReply::Changed(changes)) => Some(changes),
                 _ => None,
             }
@@ -126,9 +157,7 @@ impl Inspect for Cluster {
         partition: PartitionId,
         hashes: &'a [KeyHash],
     ) -> BoxFuture<'a, Option<Vec<Option<Row>>>> {
-        Box::pin(
-            async move { self.rows_of(self.find_worker(&worker.id, &worker.uuid)?, partition, hashes).await },
-        )
+        Box::pin(async move { self.rows_of(self.find(worker)?, partition, hashes).await })
     }
 
     fn names(&self) -> &KeyNames {

@@ -25,16 +25,31 @@ struct PendingRequest {
 #[derive(Default)]
 pub(super) struct PendingRequests(Mutex<(u64, HashMap<u64, PendingRequest>)>);
 
+/// A caller's claim on a reply. Dropping it forgets the request, because the caller has stopped waiting.
+pub(super) struct Claim<'a>(&'a PendingRequests, u64);
+
+impl Claim<'_> {
+    pub(super) fn id(&self) -> u64 {
+        self.1
+    }
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        self.0.forget(self.1);
+    }
+}
+
 impl PendingRequests {
     /// Allocates a request id and a receiver for the reply. The receiver fails if the request is
     /// lost.
-    pub(super) fn register(&self, worker: WorkerIx) -> (u64, oneshot::Receiver<ReplicaReply>) {
+    pub(super) fn register(&self, worker: WorkerIx) -> (Claim<'_>, oneshot::Receiver<ReplicaReply>) {
         let (reply, receiver) = oneshot::channel();
         let (last, asks) = &mut *self.0.lock();
         *last += 1;
         let id = MARK | *last;
         asks.insert(id, PendingRequest { worker, reply });
-        (id, receiver)
+        (Claim(self, id), receiver)
     }
 
     /// Returns whether a request id was allocated by [`Self::register`], and not by a core.
@@ -53,11 +68,6 @@ impl PendingRequests {
         self.0.lock().1.remove(&id)
     }
 
-    /// Forgets a request whose caller has stopped waiting.
-    pub(super) fn give_up(&self, id: u64) {
-        drop(self.forget(id));
-    }
-
     /// Fails all requests to a worker whose link broke.
     pub(super) fn lost(&self, worker: WorkerIx) {
         self.0.lock().1.retain(|_, ask| ask.worker != worker);
@@ -73,6 +83,7 @@ mod tests {
         let asks = PendingRequests::default();
         let (first, mut a) = asks.register(1);
         let (second, mut b) = asks.register(2);
+        let (first, second) = (first.id(), second.id());
         assert!(first != second && PendingRequests::owns(first) && !PendingRequests::owns(7));
         asks.reply(first, ReplicaReply::Stored);
         asks.reply(first, ReplicaReply::Unknown);
@@ -81,8 +92,7 @@ mod tests {
         assert_eq!(b.try_recv(), Err(oneshot::error::TryRecvError::Empty));
         asks.lost(2);
         assert_eq!(b.try_recv(), Err(oneshot::error::TryRecvError::Closed));
-        let (third, _) = asks.register(3);
-        asks.give_up(third);
+        drop(asks.register(3));
         assert!(asks.0.lock().1.is_empty());
     }
 }

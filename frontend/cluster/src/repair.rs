@@ -20,9 +20,11 @@ use tercet_coordinator::api::{Coordinator, OpError, ReadLevel};
 use tercet_core::{Missed, WorkerIx};
 use tercet_healing::positions::Standing;
 use tercet_monitoring::metrics as m;
-use tercet_scheduler::Job;
+use tercet_scheduler::{Job, Scheduler};
 
-use crate::Cluster;
+use crate::TICK;
+use crate::cores::Cores;
+use crate::workers::Workers;
 
 /// The maximum number of missed keys that the repair queue holds for one worker. [`KEY_BYTES_MAX`]
 /// limits their total size.
@@ -254,25 +256,61 @@ impl RepairQueue {
             queue.backlog.lock().under_way.clear();
         }
     }
-}
 
-/// Works off the repair queues of the reachable workers, for as long as the future is polled. A
-/// missed flush is sent again. A missed key is read from all replicas, which triggers read repair.
-pub(crate) async fn run(cluster: &Cluster, coordinator: Coordinator) {
-    let coordinator = coordinator.as_stored();
-    loop {
-        tokio::time::sleep(INTERVAL).await;
-        for worker in cluster.workers_to_repair() {
-            let (flushes, keys) = cluster.repairs().map(|queue| queue.take(worker)).unwrap_or_default();
-            for (partition, (ballot, clock)) in flushes {
-                cluster.repair_flush(worker as WorkerIx, partition, ballot, clock);
-            }
-            let steps =
-                Vec::from_iter(keys.chunks(AT_ONCE).map(|keys| repair_keys(cluster, &coordinator, keys)));
-            let failed = stream::iter(steps).buffer_unordered(STEPS_AT_ONCE).concat().await.into_iter();
-            let failed = failed.map(|key| (worker as WorkerIx, Missed::Key(key))).collect();
-            if let Some(queue) = cluster.repairs() {
-                queue.repaired(worker, failed);
+    /// Returns each pair of a partition and a replica that may lack a write to it, because the
+    /// write is unanswered in one of the cores or waits in this queue.
+    pub(crate) fn behind(&self, cores: &Cores) -> HashSet<(PartitionId, WorkerIx)> {
+        // Read the cores first, because a failed write moves from them to the repair queue.
+        let mut behind = cores.being_written();
+        behind.extend(self.missed());
+        behind
+    }
+
+    /// Waits until every replica has all the writes that were put before the call.
+    pub(crate) async fn caught_up(&self, cores: &Cores) {
+        let mut behind = self.behind(cores);
+        while !behind.is_empty() {
+            tokio::time::sleep(TICK).await;
+            // A replica that has caught up once has all the earlier writes.
+            let still = self.behind(cores);
+            behind.retain(|replica| still.contains(replica));
+        }
+    }
+
+    /// Like [`Self::standing`], but a worker is not done while one of the cores repairs it.
+    pub(crate) fn standing_with(&self, cores: &Cores, worker: WorkerIx) -> Standing {
+        // In this order: a key leaves the queue once its repair is under way.
+        let mut standing = self.standing(usize::from(worker));
+        standing.is_done &= !cores.iter().any(|core| core.is_repairing(worker));
+        standing
+    }
+
+    /// Works off the backlogs of the reachable workers, for as long as the future is polled. A
+    /// missed flush is sent again. A missed key is read from all replicas, which triggers read repair.
+    pub(crate) async fn run(
+        &self,
+        workers: &Workers,
+        cores: &Cores,
+        scheduler: &Scheduler,
+        coordinator: &Coordinator,
+    ) {
+        let coordinator = coordinator.as_stored();
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let mut peers = workers.roster.all();
+            peers.retain(|peer| self.depth(peer.ix.into()) > 0 && peer.link.is_available());
+            for worker in peers.into_iter().map(|peer| peer.ix) {
+                let (flushes, keys) = self.take(worker.into());
+                for (partition, (ballot, clock)) in flushes {
+                    cores.with_partition(partition, |core| {
+                        core.repair_flush(worker, partition, ballot, clock)
+                    });
+                }
+                let steps = Vec::from_iter(
+                    keys.chunks(AT_ONCE).map(|keys| repair_keys(scheduler, &coordinator, keys)),
+                );
+                let failed = stream::iter(steps).buffer_unordered(STEPS_AT_ONCE).concat().await.into_iter();
+                self.repaired(worker.into(), failed.map(|key| (worker, Missed::Key(key))).collect());
             }
         }
     }
@@ -280,8 +318,8 @@ pub(crate) async fn run(cluster: &Cluster, coordinator: Coordinator) {
 
 /// Repairs keys in one step, and returns those to be tried again. A damaged key is not among them, because only a scrub
 /// can repair it.
-async fn repair_keys(cluster: &Cluster, coordinator: &Coordinator, keys: &[Key]) -> Vec<Key> {
-    let _step = cluster.hub.scheduler().step(Job::Repair).await;
+async fn repair_keys(scheduler: &Scheduler, coordinator: &Coordinator, keys: &[Key]) -> Vec<Key> {
+    let _step = scheduler.step(Job::Repair).await;
     let reads = Vec::from_iter(keys.iter().map(|key| coordinator.read(key.clone(), ReadLevel::All)));
     let outcomes = keys.iter().zip(join_all(reads).await);
     outcomes

@@ -9,7 +9,7 @@ use parking_lot::RwLock;
 use tercet_common::{PartitionId, WorkerId};
 use tercet_core::{Group, Replicas, WorkerIx};
 use tercet_links::link::Link;
-use tercet_ring::RingConfig;
+use tercet_ring::{Partitions, RingConfig};
 
 /// A member's index, identity and link.
 #[derive(Clone)]
@@ -55,6 +55,10 @@ impl Roster {
         self.0.read().get(usize::from(worker)).cloned()
     }
 
+    pub(super) fn id_of(&self, worker: WorkerIx) -> Option<WorkerId> {
+        Some(self.get(worker)?.id)
+    }
+
     /// Returns the index of the worker with this id and this uuid of its data, if the roster has
     /// it.
     pub(super) fn find(&self, id: &WorkerId, uuid: &str) -> Option<WorkerIx> {
@@ -93,10 +97,12 @@ impl Roster {
     }
 }
 
-/// The ring configuration in force, together with the worker index of each of its members.
+/// The ring configuration in force, together with the worker index and the link of each of its members, in
+/// the order of the members.
 pub(super) struct RingState {
     pub(super) config: Arc<RingConfig>,
     pub(super) workers: Vec<WorkerIx>,
+    pub(super) links: Vec<Arc<Link>>,
 }
 
 impl RingState {
@@ -106,6 +112,26 @@ impl RingState {
             set.iter().map(|member| self.workers[usize::from(*member)]).collect()
         };
         Group { epoch: row.epoch, replicas: numbers(&row.replicas), next: row.next.as_ref().map(numbers) }
+    }
+
+    /// Returns, for each member in order, whether its link is available for requests.
+    pub(super) fn up(&self) -> Vec<bool> {
+        self.links.iter().map(|link| link.is_available()).collect()
+    }
+
+    /// Returns whether a majority of the voting workers is sending replies to this frontend, however late.
+    pub(super) fn hears_majority(&self) -> bool {
+        let voters = || self.links.iter().zip(self.config.voters()).filter(|(_, votes)| *votes);
+        2 * voters().filter(|(link, _)| link.is_heard()).count() > voters().count()
+    }
+
+    /// Returns whether at least one of these partitions has a quorum of replicas that answer, however late.
+    pub(super) fn reaches_a_quorum(&self, partitions: Partitions) -> bool {
+        let members = self.workers.iter().zip(&self.links);
+        let answering = members.filter(|(_, link)| link.is_heard() || link.is_available());
+        let answering = Vec::from_iter(answering.map(|(worker, _)| *worker));
+        let has_quorum = |id| self.group(id).is_quorum(|worker| answering.contains(&worker));
+        !answering.is_empty() && partitions.iter().any(has_quorum)
     }
 }
 

@@ -11,10 +11,11 @@ use tercet_ring::ring_change::{Loss, Shortfall, Wait};
 
 /// The state of the current ring change and of the healing tasks, as the status shows it. The
 /// healing tasks update it.
-pub(crate) struct Progress(Mutex<State>);
+#[derive(Default)]
+pub(crate) struct Progress(Mutex<Figures>);
 
 #[derive(Default)]
-struct State {
+struct Figures {
     change: Option<Change>,
     waiting: Option<Wait>,
     unfit_losses: Vec<(Loss, Shortfall)>,
@@ -31,10 +32,6 @@ struct Change {
 }
 
 impl Progress {
-    pub(crate) fn new() -> Self {
-        Self(Mutex::default())
-    }
-
     pub(crate) fn status(&self) -> (RingStatus, HealingStatus) {
         let state = self.0.lock();
         let change = state.change.as_ref().map(|change| ChangeStatus {

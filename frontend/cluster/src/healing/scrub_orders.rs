@@ -9,10 +9,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tercet_common::PartitionId;
 use tercet_coordinator::scrub::{Findings, ScrubState};
-use tercet_scheduler::Job;
 use tokio::sync::{Notify, watch};
-
-use crate::Cluster;
 
 /// How long one request for a scrub waits for the result, before it reports the scrub as running or
 /// blocked.
@@ -22,6 +19,8 @@ const WAIT: Duration = Duration::from_secs(1);
 const RESULT_LIFE: Duration = Duration::from_secs(5);
 
 /// The scrubs that operators have ordered, by partition, each with its progress and findings.
+///
+/// Invariant: an order is done only through a scrub that began after it was placed.
 #[derive(Default)]
 pub(super) struct ScrubOrders {
     orders: Mutex<BTreeMap<PartitionId, watch::Sender<Order>>>,
@@ -99,34 +98,46 @@ impl ScrubOrders {
             order.send_modify(change);
         }
     }
-}
 
-impl Cluster {
     /// Orders a scrub of the partition unless one is pending, waits briefly for it, and returns its
-    /// state. Implements [`tercet_coordinator::engine::Admin::scrub`].
-    pub(crate) async fn scrub(&self, partition: PartitionId) -> ScrubState {
-        let mut order = self.healing.scrubs.place(partition);
+    /// state. `obstacle` says what keeps the scrub from running, if anything does.
+    pub(super) async fn order(
+        &self,
+        partition: PartitionId,
+        obstacle: impl FnOnce() -> Option<String>,
+    ) -> ScrubState {
+        let mut order = self.place(partition);
         let _ = tokio::time::timeout(WAIT, order.wait_for(Order::is_done)).await;
         let Order { stage, findings } = order.borrow().clone();
-        match (stage, self.scrub_obstacle(partition)) {
+        match (stage, obstacle()) {
             (Stage::Done(_), _) => {
-                self.healing.scrubs.orders.lock().remove(&partition);
+                self.orders.lock().remove(&partition);
                 ScrubState::Done(findings)
             }
             (_, Some(reason)) | (Stage::Failed(reason), None) => ScrubState::Blocked { reason },
             _ => ScrubState::Running,
         }
     }
+}
 
-    fn scrub_obstacle(&self, partition: PartitionId) -> Option<String> {
-        let Some(group) = self.group(partition).filter(|_| self.partitions.has(partition)) else {
-            return Some("this frontend does not serve the partition".to_owned());
-        };
-        if self.hub.scheduler().is_paused(Job::Scrub) {
-            return Some("scrubs are paused, until `tercet jobs resume scrub`".to_owned());
-        }
-        let away = group.replicas.iter().find(|worker| !self.is_available(**worker));
-        let away = away.and_then(|worker| self.worker_id(*worker)).map(|worker| format!("{worker} is away"));
-        away.or_else(|| group.is_joint().then(|| "the ring is changing".to_owned()))
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_order_is_done_only_through_a_scrub_that_began_after_it() {
+        let (orders, id) = (ScrubOrders::default(), PartitionId::MIN);
+        let state = || orders.order(id, || None);
+        orders.began(id);
+        assert!(matches!(state().await, ScrubState::Running));
+        assert_eq!(orders.take_new().await, [id]);
+        orders.ended(id, Findings::default(), None);
+        assert!(matches!(state().await, ScrubState::Running));
+        orders.began(id);
+        orders.ended(id, Findings::default(), Some("no answer".to_owned()));
+        assert!(matches!(state().await, ScrubState::Blocked { .. }));
+        orders.began(id);
+        orders.ended(id, Findings::default(), None);
+        assert!(matches!(state().await, ScrubState::Done(_)));
     }
 }

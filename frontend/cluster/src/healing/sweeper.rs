@@ -7,6 +7,7 @@
 //! Where many keys of a partition have expired long ago, their versions are [collected](tercet_healing::expired) without
 //! tombstones. [`tercet_healing::sweeping`] decides which keys go that way, and the schedule that their rounds follow.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::{OptionFuture, join, join_all};
@@ -20,11 +21,12 @@ use tercet_healing::sweeping::{Backlog, PATIENT_ROUND_MAX, PageLag, Triage, Urge
 use tercet_scheduler::{Job, Step};
 use tokio::time::{sleep, sleep_until};
 
-use crate::Cluster;
+use super::shell::HealedShard;
+use super::shell::peers::TaskPeers;
+use crate::scan::Scans;
 use crate::scan::expired::{self, ExpiredPage};
+use crate::transactor::Transactor;
 
-/// The lag at which writers are throttled. The sweeper has its largest share by then.
-const LAG_MAX: Duration = Duration::from_secs(15);
 /// The time behind its schedule at which a patient sweeper has its largest share.
 const LATENESS_MAX: Duration = Duration::from_secs(4);
 /// The number of tombstones that one step puts. They share their commits, and load the workers as one collection does.
@@ -38,7 +40,9 @@ const READ_ONLY_INTERVAL: Duration = Duration::from_secs(10 * 60);
 const CLOCK_SPREAD: Duration = Duration::from_millis(time::CLOCK_SPREAD_MS);
 
 struct Sweeper<'a> {
-    cluster: &'a Cluster,
+    shard: &'a Arc<HealedShard>,
+    scans: &'a Scans,
+    transactor: &'a Transactor,
     coordinator: &'a Coordinator,
     backlog: Backlog,
     /// Until when the expired keys may include some that were left to wait on purpose.
@@ -57,18 +61,24 @@ struct Plan {
 }
 
 /// Deletes the shard's expired keys in repeated rounds, until the future is dropped.
-pub(crate) async fn run(cluster: &Cluster, coordinator: &Coordinator) {
-    let (interval, start) = (cluster.config.sweep_interval, RowId::start_of(cluster.partitions.first));
-    let mut sweeper =
-        Sweeper { cluster, coordinator, backlog: Backlog::default(), patient_until: Instant::now() };
+pub(crate) async fn run(
+    shard: &Arc<HealedShard>,
+    scans: &Scans,
+    transactor: &Transactor,
+    coordinator: &Coordinator,
+) {
+    let (interval, start) =
+        (shard.context.config.sweep_interval, RowId::start_of(shard.context.partitions.first));
+    let (backlog, patient_until) = (Backlog::default(), Instant::now());
+    let mut sweeper = Sweeper { shard, scans, transactor, coordinator, backlog, patient_until };
     let (mut from, mut pause, mut swept_at) = (start, interval, Instant::now());
     loop {
         sleep(pause).await;
         let began = Instant::now();
-        let is_due = !cluster.numbering.keeps_expired() || swept_at.elapsed() >= READ_ONLY_INTERVAL;
+        let is_due = !shard.context.numbering.keeps_expired() || swept_at.elapsed() >= READ_ONLY_INTERVAL;
         let is_done = is_due && sweeper.may_sweep() && {
             let outcome = sweeper.round(&mut from).await;
-            cluster.hub.background().note("looking for expired keys", outcome).is_some()
+            shard.context.hub.background().note("looking for expired keys", outcome).is_some()
         };
         sweeper.backlog.end_round(is_done);
         sweeper.report_lag();
@@ -93,14 +103,14 @@ impl Sweeper<'_> {
     }
 
     fn report_lag(&self) {
-        self.cluster.healing.expiry.lock().backlog = self.backlog.lag().div_duration_f64(LAG_MAX);
+        self.shard.healing.deletions.note_expiry_lag(self.backlog.lag());
     }
 
     /// Decides whether expired keys may wait. They may not if somebody is told of each deletion, or if `maxmemory` is set,
     /// whose counts are exact and so read every expired row.
     fn urgency(&self) -> Urgency {
-        let hub = &self.cluster.hub;
-        match hub.reports_expiries() || self.cluster.has_change_feed() || hub.size_limit().is_set() {
+        let hub = &self.shard.context.hub;
+        match hub.reports_expiries() || self.shard.inspector.has_change_feed() || hub.size_limit().is_set() {
             true => Urgency::Timely,
             false => Urgency::Patient,
         }
@@ -108,14 +118,14 @@ impl Sweeper<'_> {
 
     /// Decides how and how fast to delete the keys of a page that covers so many partitions.
     fn plan(&mut self, ExpiredPage { agreed, disputed, .. }: ExpiredPage, partitions: usize) -> Plan {
-        let (cluster, urgency, now) = (self.cluster, self.urgency(), UnixMillis::now());
+        let (shard, urgency, now) = (self.shard, self.urgency(), UnixMillis::now());
         // Keys that were left to wait are no backlog, even if waiting is no longer wanted.
         let was_patient = urgency == Urgency::Patient || Instant::now() < self.patient_until;
         let lag = if was_patient { Urgency::Patient } else { Urgency::Timely }.lag(&agreed, now);
-        let lag = lag.beyond(cluster.config.sweep_interval);
+        let lag = lag.beyond(shard.context.config.sweep_interval);
         let triage = urgency.triage(&agreed, Clocks { now, spread: CLOCK_SPREAD });
         let time = match lag.highest().is_zero() && !self.backlog.calls_for_hurry() {
-            true => urgency.page_time(&triage, partitions, cluster.partitions.count()),
+            true => urgency.page_time(&triage, partitions, shard.context.partitions.count()),
             false => Duration::ZERO,
         };
         if urgency == Urgency::Patient {
@@ -127,15 +137,15 @@ impl Sweeper<'_> {
     /// Sweeps from `from` to the end of the shard, and moves `from` along. Each page is listed once the time for the
     /// previous one is over, even if its keys are still being deleted.
     async fn round(&mut self, from: &mut RowId) -> Result<(), OpError> {
-        let cluster = self.cluster;
+        let (shard, scans) = (self.shard, self.scans);
         // A follower leaves the clients' keys to its source.
-        let first = if cluster.numbering.keeps_expired() { Database::HIDDEN } else { Database::ZERO };
+        let first = if shard.context.numbering.keeps_expired() { Database::HIDDEN } else { Database::ZERO };
         let list =
-            |from| expired::list(cluster, from, Databases { first, ..Databases::ALL }, UnixMillis::now());
+            |from| expired::list(scans, from, Databases { first, ..Databases::ALL }, UnixMillis::now());
         let mut listed = Some(list(*from).await);
         while let Some(page) = listed.transpose()?.filter(|_| !time::is_disputed()) {
             let next = page.next;
-            let end = next.map_or(cluster.partitions.last.index() + 1, |next| next.partition.index());
+            let end = next.map_or(shard.context.partitions.last.index() + 1, |next| next.partition.index());
             let plan = self.plan(page, end.saturating_sub(from.partition.index()).max(1));
             let time = plan.time;
             let list_next = async {
@@ -158,8 +168,7 @@ impl Sweeper<'_> {
             return;
         }
         let Triage { batches, mut singles, .. } = triage;
-        let urgency =
-            self.cluster.healing.expiry.lock().urgency().max(lag.highest().div_duration_f64(LAG_MAX));
+        let urgency = self.shard.healing.deletions.expiry_urgency(lag.highest());
         if !batches.is_empty() {
             singles.extend(self.collect(batches, time, urgency).await);
         }
@@ -167,7 +176,7 @@ impl Sweeper<'_> {
         // A read of all replicas repairs one that has missed the deletion.
         let is_whole = disputed.is_empty()
             || self.coordinator.status().partitions.under_replicated == 0
-                && self.cluster.slow_workers().is_empty();
+                && self.shard.slow_workers().is_empty();
         let repairing = if is_whole { ReadLevel::All } else { ReadLevel::Quorum };
         let singles = singles.into_iter().map(|row| row.key).collect();
         let survivors = self.expire_all(singles, ReadLevel::Quorum, urgency).await;
@@ -183,7 +192,7 @@ impl Sweeper<'_> {
     /// Collects batches of old versions, which begin at even intervals within `time`. Returns the versions that need a
     /// tombstone after all.
     async fn collect(&self, batches: Vec<Vec<Row>>, time: Duration, urgency: f64) -> Vec<Row> {
-        let clocks = Clocks { now: self.cluster.observe_expiry().now, spread: CLOCK_SPREAD };
+        let clocks = Clocks { now: self.transactor.observe_expiry().now, spread: CLOCK_SPREAD };
         let (began, interval) = (tokio::time::Instant::now(), time / batches.len() as u32);
         let collections = stream::iter((0..).zip(batches)).map(|(nth, rows)| async move {
             let mut urgency = urgency;
@@ -200,15 +209,15 @@ impl Sweeper<'_> {
 
     /// Collects old versions of one partition, and returns those that need a tombstone after all.
     async fn collect_partition(&self, mut rows: Vec<Row>, clocks: Clocks) -> Vec<Row> {
-        let cluster = self.cluster;
-        let group = rows.first().and_then(|row| cluster.stable(row.key.partition()));
+        let (shard, peers) = (self.shard, TaskPeers::new(self.shard, None));
+        let group = rows.first().and_then(|row| peers.stable(row.key.partition()));
         // A collection waits for every replica, while a tombstone needs only a quorum.
-        let slow = cluster.slow_workers();
-        let keeps_up = |worker: &_| cluster.is_available(*worker) && !slow.contains(worker);
+        let slow = shard.slow_workers();
+        let keeps_up = |worker: &_| shard.workers.is_available(*worker) && !slow.contains(worker);
         let group = group.filter(|group| group.replicas.iter().all(keeps_up));
-        let Some(group) = group.filter(|group| !cluster.is_behind(group)) else { return rows };
-        cluster.remember_names(rows.iter().map(|row| &row.key));
-        match Box::pin(collect_expired(cluster, &group, &rows, clocks)).await {
+        let Some(group) = group.filter(|group| !peers.is_behind(group)) else { return rows };
+        shard.inspector.remember_names(rows.iter().map(|row| &row.key));
+        match Box::pin(collect_expired(&peers, &group, &rows, clocks)).await {
             Ok(collected) => rows.retain(|row| collected.binary_search(&row.key.hash()).is_err()),
             Err(error) => {
                 tracing::debug!(%error, "expired versions could not be collected, and get tombstones")
@@ -218,8 +227,8 @@ impl Sweeper<'_> {
     }
 
     async fn step(&self, urgency: f64) -> Step {
-        self.cluster.report(Job::Expiry, tercet_scheduler::Backlog::urgent(urgency));
-        self.cluster.hub.scheduler().step(Job::Expiry).await
+        self.shard.context.report(Job::Expiry, tercet_scheduler::Backlog::urgent(urgency));
+        self.shard.context.hub.scheduler().step(Job::Expiry).await
     }
 
     /// [Expires](Self::expire) the keys in steps, and returns the partition of each one that has survived.
@@ -235,7 +244,7 @@ impl Sweeper<'_> {
     /// was renewed or the deletion has failed.
     async fn expire(&self, key: Key, level: ReadLevel) -> Option<PartitionId> {
         let partition = key.partition();
-        let found = self.cluster.on_core(key, |core, key, done| core.expire(key, level, done)).await;
+        let found = self.shard.cores.run(key, |core, key, done| core.expire(key, level, done)).await;
         (!matches!(found, Ok(None))).then_some(partition)
     }
 }

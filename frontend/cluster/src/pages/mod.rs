@@ -4,19 +4,18 @@
 //! calling thread, and must run on a thread that may block. `sweeps` deletes the pages that are no
 //! longer needed.
 
+mod ledger;
 mod sweeps;
 
-use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
 use metrics::Counter;
-use parking_lot::Mutex;
 use tercet_common::pages::{self, Pager, Source};
 use tercet_common::value::Open;
-use tercet_common::{Content, Incarnation, Key, KeyHash, Row, RowId};
+use tercet_common::{Content, Key, Row};
 use tercet_coordinator::OpError;
 use tercet_coordinator::api::data_of;
 use tercet_coordinator::with_pages;
@@ -26,7 +25,11 @@ use tercet_monitoring::metrics::PAGES;
 use tercet_os::thread::recv_timeout;
 use tokio::runtime::Handle;
 
-use super::Cluster;
+use self::ledger::SweepLedger;
+use crate::context::Context;
+use crate::cores::Cores;
+use crate::shares::page_bytes;
+use crate::transactor::Transactor;
 
 /// The number of bytes of pages that the write of one value keeps in flight. It is limited because
 /// clients' puts wait behind them.
@@ -35,16 +38,13 @@ const WINDOW_BYTES: usize = 1024 * 1024;
 /// evictable.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The cluster's state for paged values: the cache of pages, and the bookkeeping for sweeps of
-/// unused ones.
+/// Reads, writes and sweeps the pages of a shard's paged values.
 pub(super) struct Pages {
-    pub(super) pager: Arc<Pager>,
-    /// The keys that are due for a sweep of unused pages, mostly because pages were written since
-    /// their last one.
-    written: Mutex<BTreeSet<RowId>>,
-    /// The key hashes of the pages that sweeps have deleted most recently, each added before its
-    /// deletion begins. They let a reader tell a swept page from a lost one.
-    swept: Mutex<VecDeque<KeyHash>>,
+    context: Arc<Context>,
+    cores: Arc<Cores>,
+    transactor: Arc<Transactor>,
+    pager: Arc<Pager>,
+    ledger: SweepLedger,
     /// A counter that rises with each page that is read or written. Waiting commands take that as a
     /// sign of progress.
     moved: AtomicU64,
@@ -53,44 +53,21 @@ pub(super) struct Pages {
     deletions: Counter,
 }
 
-impl Pages {
-    pub(super) fn new(cluster: Weak<Cluster>, me: Incarnation, bytes_max: usize) -> Self {
-        let [reads, writes, deletions] = ["read", "written", "deleted"].map(|event| PAGES.counter(&[event]));
-        let source = Arc::new(Replicas { cluster, runtime: Handle::try_current().ok() });
-        Self {
-            pager: Pager::new(me, bytes_max, source),
-            written: Mutex::default(),
-            swept: Mutex::default(),
-            moved: AtomicU64::new(0),
-            reads,
-            writes,
-            deletions,
-        }
-    }
-
-    pub(super) fn sweep_soon(&self, key: &Key) {
-        self.written.lock().insert(RowId::of(key));
-    }
-
-    pub(super) fn moved(&self) -> u64 {
-        self.moved.load(Ordering::Relaxed)
-    }
-}
-
 /// The source from which the pager loads pages: it reads them from the workers through the cores,
 /// blocking the calling thread.
 struct Replicas {
-    cluster: Weak<Cluster>,
+    /// The reference is weak, because the cores hold the pager.
+    pages: Weak<Pages>,
     runtime: Option<Handle>,
 }
 
 impl Source for Replicas {
     fn read(&self, names: Vec<Key>) -> Option<Vec<Bytes>> {
-        let (cluster, _runtime) = (self.cluster.upgrade()?, self.runtime.as_ref()?.enter());
+        let (this, _runtime) = (self.pages.upgrade()?, self.runtime.as_ref()?.enter());
         let (mut pages, (tell, told)) = (vec![Bytes::new(); names.len()], mpsc::channel());
         let mut keys = names.iter().cloned().enumerate().peekable();
         while let Some(partition) = keys.peek().map(|(_, key)| key.partition()) {
-            cluster.with_partition(partition, |core| {
+            this.cores.with_partition(partition, |core| {
                 while let Some((nth, key)) = keys.next_if(|(_, key)| key.partition() == partition) {
                     let tell = tell.clone();
                     core.read_page(key, Box::new(move |found| drop(tell.send((nth, found)))));
@@ -98,49 +75,73 @@ impl Source for Replicas {
             })?;
         }
         for _ in 0..pages.len() {
-            let (nth, found) = cluster.await_page(&told)?;
+            let (nth, found) = this.await_page(&told)?;
             // A page without an intact copy is as good as lost.
             match if found == Err(OpError::Damaged) { None } else { found.ok()? } {
                 Some(Found { row, .. }) => pages[nth] = data_of(&row),
                 // The reader was held up between getting its root and pinning it.
-                None if cluster.pages.swept.lock().contains(&names[nth].hash()) => return None,
+                None if this.ledger.was_swept(&names[nth]) => return None,
                 // A quorum has answered in this frontend's epoch, so no successor has deleted the
                 // page. It is lost.
                 None => {}
             }
         }
-        cluster.pages.reads.increment(pages.len() as u64);
+        this.reads.increment(pages.len() as u64);
         Some(pages)
     }
 
     fn free_memory(&self) {
-        if let (Some(cluster), Some(runtime)) = (self.cluster.upgrade(), &self.runtime) {
+        if let (Some(this), Some(runtime)) = (self.pages.upgrade(), &self.runtime) {
             let (tell, told) = mpsc::channel();
-            runtime.spawn(async move { tell.send(cluster.transactor.applied().await) });
+            runtime.spawn(async move { tell.send(this.transactor.applied().await) });
             // Exceeding the budget is better than failing the command.
             recv_timeout(&told, EVICTION_TIMEOUT);
         }
     }
 }
 
-impl Cluster {
+impl Pages {
+    pub(super) fn new(context: &Arc<Context>, cores: &Arc<Cores>, transactor: &Arc<Transactor>) -> Arc<Self> {
+        let [reads, writes, deletions] = ["read", "written", "deleted"].map(|event| PAGES.counter(&[event]));
+        let (context, cores, transactor) = (context.clone(), cores.clone(), transactor.clone());
+        Arc::new_cyclic(|this| {
+            let source = Arc::new(Replicas { pages: this.clone(), runtime: Handle::try_current().ok() });
+            let pager = Pager::new(context.me, page_bytes(&context.config), source);
+            let (ledger, moved) = Default::default();
+            Self { context, cores, transactor, pager, ledger, moved, reads, writes, deletions }
+        })
+    }
+
+    /// The cache of pages, which the cores share.
+    pub(super) fn pager(&self) -> &Arc<Pager> {
+        &self.pager
+    }
+
+    pub(super) fn sweep_soon(&self, key: &Key) {
+        self.ledger.sweep_soon(key);
+    }
+
+    pub(super) fn moved(&self) -> u64 {
+        self.moved.load(Ordering::Relaxed)
+    }
+
     /// Blocks until the next read or write of a page ends, and returns its result. Returns `None`
     /// after twice the slow timeout: the cores end every operation sooner, unless this frontend has
     /// stopped.
     fn await_page<T>(&self, told: &mpsc::Receiver<T>) -> Option<T> {
-        let outcome = recv_timeout(told, 2 * self.config.slow_timeout)?;
-        self.pages.moved.fetch_add(1, Ordering::Relaxed);
+        let outcome = recv_timeout(told, 2 * self.context.config.slow_timeout)?;
+        self.moved.fetch_add(1, Ordering::Relaxed);
         Some(outcome)
     }
 
     /// Writes a value's pages on a blocking thread, and hands the resulting content to the core
     /// that waits for it. A value whose pages turn out to be damaged is quarantined.
     pub(super) async fn pack(self: Arc<Self>, Packing { key, open, waiter }: Packing) {
-        let (cluster, partition) = (self.clone(), key.partition());
+        let (this, partition) = (self.clone(), key.partition());
         let is_commit = matches!(waiter, Waiter::Commit(_));
         let packed = with_pages(move || {
             let packed = pages::catch_damage(|| {
-                cluster.write_pages(&key, &open).map(|open| Content::Open { open, expires_at: None })
+                this.write_pages(&key, &open).map(|open| Content::Open { open, expires_at: None })
             });
             packed.unwrap_or_else(|_| match is_commit {
                 true => Some(Content::quarantined(open.data_type(), &[], &[])),
@@ -148,7 +149,7 @@ impl Cluster {
             })
         });
         let packed = packed.await.ok().flatten();
-        self.with_partition(partition, |core| core.packed(waiter, packed));
+        self.cores.with_partition(partition, |core| core.packed(waiter, packed));
     }
 
     /// Writes the unstored pages of a value, and blocks until a quorum has each. Returns the value
@@ -158,7 +159,7 @@ impl Cluster {
         let (mut unsent, mut unsent_bytes, mut in_flight) = (Vec::new(), 0, 0);
         // Sends pages together, and waits until at most `left` bytes are in flight.
         let mut send = |pages: Vec<(Key, Bytes)>, left: usize| {
-            self.with_partition(key.partition(), |core| {
+            self.cores.with_partition(key.partition(), |core| {
                 for (name, page) in pages {
                     let (tell, weight) = (tell.clone(), Row::weight_of(&name, page.len()));
                     in_flight += weight;
@@ -171,9 +172,9 @@ impl Cluster {
             }
             Some(())
         };
-        let write = open.write_pages(&self.pages.pager, key, |name, page| {
+        let write = open.write_pages(&self.pager, key, |name, page| {
             unsent_bytes += Row::weight_of(&name, page.len());
-            self.pages.writes.increment(1);
+            self.writes.increment(1);
             unsent.push((name, page));
             unsent_bytes < WINDOW_BYTES / 4 || {
                 unsent_bytes = 0;
@@ -181,7 +182,7 @@ impl Cluster {
             }
         });
         send(unsent, 0)?;
-        self.pages.written.lock().insert(RowId::of(key));
+        self.ledger.sweep_soon(key);
         write.finish().ok().map(Arc::new)
     }
 }

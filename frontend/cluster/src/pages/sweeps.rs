@@ -4,8 +4,7 @@
 //! pages, which finds those that deletions, expiry, flushes and crashes have left. While the stretches are full of
 //! such garbage, every round has one, and they grow. While full disks stop writes, every round has the largest one.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -17,11 +16,11 @@ use tercet_coordinator::with_pages;
 use tercet_core::Core;
 use tercet_core::op::OpError;
 use tercet_scheduler::{Backlog, Job, Step};
-use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::super::Cluster;
-use super::super::scan::listing::list;
+use super::Pages;
+use crate::scan::Scans;
+use crate::scan::listing::list;
 
 /// The time between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_secs(5);
@@ -42,18 +41,17 @@ const DOUBLINGS_MAX: u32 = 4;
 const LISTED_AT_ONCE: usize = 2_000;
 const KEYS_AT_ONCE: usize = 16;
 const DELETED_AT_ONCE: usize = 128;
-/// The number of recently deleted pages that are remembered, so that a late reader does not report them as lost.
-const SWEPT_MAX: usize = 65_536;
 
 /// The names of listed pages, grouped by the key that they belong to.
 type Listed = BTreeMap<RowId, Vec<PageName>>;
 
-impl Cluster {
+impl Pages {
     /// Finds and deletes the unused pages of large values in repeated rounds, until the future is dropped.
-    pub(crate) async fn run_sweeps(self: &Arc<Self>) {
+    pub(crate) async fn run_sweeps(&self, scans: &Scans) {
         // The roots in the previous frontend's log are pinned from here on.
-        self.recovered().await;
-        let (mut next_stretch, mut stretch_round) = (self.partitions.first, ROUNDS_PER_STRETCH);
+        self.context.readiness.recovered().await;
+        let shard = self.context.partitions;
+        let (mut next_stretch, mut stretch_round) = (shard.first, ROUNDS_PER_STRETCH);
         let mut doublings = 0;
         for round in 1.. {
             sleep(ROUND_INTERVAL).await;
@@ -61,14 +59,15 @@ impl Cluster {
                 doublings = DOUBLINGS_MAX;
             }
             let began = Instant::now();
-            let mut listed = self.list_written(began).await;
+            let mut listed = self.list_written(scans, began).await;
             let has_stretch = doublings > 0 || round >= stretch_round;
             if has_stretch {
-                let (stretch, next) = self.list_pages(next_stretch, STRETCH_PAGES << doublings, began).await;
+                let (stretch, next) =
+                    self.list_pages(scans, next_stretch, STRETCH_PAGES << doublings, began).await;
                 let pages = stretch.values().map(Vec::len).sum();
                 stretch_round = round + rounds_to_next_stretch(stretch.len(), pages);
                 listed.extend(stretch);
-                next_stretch = next.filter(|id| self.partitions.has(*id)).unwrap_or(self.partitions.first);
+                next_stretch = next.filter(|id| shard.has(*id)).unwrap_or(shard.first);
             }
             let (mut keys, mut sweeps) = (listed.into_values(), Vec::new());
             while keys.len() > 0 {
@@ -80,7 +79,7 @@ impl Cluster {
             let mut deleted = 0;
             if !sweeps.is_empty() {
                 // A read that began before the seal may still return an older root, and pin it.
-                sleep(self.config.request_timeout).await;
+                sleep(self.context.config.request_timeout).await;
                 let deletions = stream::iter(sweeps).map(|sweep| self.delete_garbage(sweep));
                 let counts: Vec<_> = deletions.buffer_unordered(KEYS_AT_ONCE).collect().await;
                 deleted = counts.into_iter().flatten().sum();
@@ -93,22 +92,21 @@ impl Cluster {
 
     /// Whether full disks have stopped writes, so that writers wait for the room of deleted values.
     fn is_room_awaited(&self) -> bool {
-        self.hub.size_limit().are_disks_short.load(Ordering::Relaxed)
+        self.context.hub.size_limit().are_disks_short.load(Ordering::Relaxed)
     }
 
     /// Waits for the next step of the search for garbage that `began` at this time. Deleting it takes no steps, because
     /// that must keep up with the writers.
     async fn search_step(&self, began: Instant) -> Step {
         let overtime = began.elapsed().saturating_sub(SLOW_SEARCH).div_duration_f64(SEARCH_OVERTIME_MAX);
-        self.report(Job::PageSearch, Backlog::urgent(overtime.max(self.is_room_awaited().into())));
-        self.hub.scheduler().step(Job::PageSearch).await
+        self.context.report(Job::PageSearch, Backlog::urgent(overtime.max(self.is_room_awaited().into())));
+        self.context.hub.scheduler().step(Job::PageSearch).await
     }
 
-    async fn list_written(self: &Arc<Self>, began: Instant) -> Listed {
-        let (mut written, mut listed): (BTreeSet<_>, _) =
-            (std::mem::take(&mut self.pages.written.lock()), Listed::new());
+    async fn list_written(&self, scans: &Scans, began: Instant) -> Listed {
+        let (mut written, mut listed) = (self.ledger.take_due(), Listed::new());
         while let Some(first) = written.first() {
-            let (found, next) = self.list_pages(first.partition, 0, began).await;
+            let (found, next) = self.list_pages(scans, first.partition, 0, began).await;
             listed.extend(found.into_iter().filter(|(owner, _)| written.contains(owner)));
             written = next.map(|next| written.split_off(&RowId::start_of(next))).unwrap_or_default();
         }
@@ -118,7 +116,8 @@ impl Cluster {
     /// Lists whole partitions from `first` on, at least one, until it has `count` pages. Also returns
     /// the next partition. One that cannot be listed is skipped.
     async fn list_pages(
-        self: &Arc<Self>,
+        &self,
+        scans: &Scans,
         first: PartitionId,
         count: usize,
         began: Instant,
@@ -127,8 +126,8 @@ impl Cluster {
         let (mut from, mut listed, mut seen) = (RowId::start_of(first), Listed::new(), 0);
         loop {
             let _step = self.search_step(began).await;
-            let found = list(self, from, LISTED_AT_ONCE, &filter, UnixMillis::now()).await;
-            let Some(found) = self.hub.background().note("looking for unused pages", found) else {
+            let found = list(scans, from, LISTED_AT_ONCE, &filter, UnixMillis::now()).await;
+            let Some(found) = self.context.hub.background().note("looking for unused pages", found) else {
                 return (listed, PartitionId::new(from.partition.get() + 1));
             };
             seen += found.keys.len();
@@ -149,7 +148,7 @@ impl Cluster {
     async fn owner_of(&self, pages: &[PageName]) -> Option<Key> {
         // The newest page is likely to be a short one.
         for page in pages.iter().max().into_iter().chain(pages) {
-            match self.on_core(page.key(), |core, page, done| core.read_page(page, done)).await {
+            match self.cores.run(page.key(), |core, page, done| core.read_page(page, done)).await {
                 Err(OpError::Damaged) => {}
                 found => return owner_of(found.ok()??.row.content.inline_data()).ok(),
             }
@@ -161,11 +160,11 @@ impl Cluster {
     /// if all are in use, or after an error.
     async fn mark(&self, pages: Vec<PageName>) -> Option<Sweep> {
         let key = self.owner_of(&pages).await?;
-        let mut sweep = Sweep::begin(&self.pages.pager, &key, pages);
+        let mut sweep = Sweep::begin(&self.pager, &key, pages);
         if !self.transactor.is_running() {
             return None;
         }
-        let content = self.on_core(key, |core, key, done| core.seal(key, done)).await.ok()?;
+        let content = self.cores.run(key, |core, key, done| core.seal(key, done)).await.ok()?;
         if content.hides_pages() {
             return None;
         }
@@ -177,29 +176,12 @@ impl Cluster {
     async fn delete_garbage(&self, mut sweep: Sweep) -> Result<usize, OpError> {
         let garbage = with_pages(move || sweep.garbage().unwrap_or_default()).await?;
         for pages in garbage.chunks(DELETED_AT_ONCE) {
-            {
-                let mut swept = self.pages.swept.lock();
-                pages.iter().for_each(|page| swept.push_front(page.hash()));
-                swept.truncate(SWEPT_MAX);
-            }
+            self.ledger.note_swept(pages);
             let delete = |core: &mut Core, page, done| core.put_page(page, Content::Tombstone, done);
-            try_join_all(pages.iter().map(|page| self.on_core(page.clone(), delete))).await?;
-            self.pages.deletions.increment(pages.len() as u64);
+            try_join_all(pages.iter().map(|page| self.cores.run(page.clone(), delete))).await?;
+            self.deletions.increment(pages.len() as u64);
         }
         Ok(garbage.len())
-    }
-
-    /// Starts an operation on a key's core, and waits for its end.
-    pub(crate) async fn on_core<T: Send + 'static>(
-        &self,
-        key: Key,
-        start: impl FnOnce(&mut Core, Key, Box<dyn FnOnce(Result<T, OpError>) + Send>),
-    ) -> Result<T, OpError> {
-        let (tell, told) = oneshot::channel();
-        self.with_partition(key.partition(), |core| {
-            start(core, key, Box::new(|result| drop(tell.send(result))))
-        });
-        told.await.unwrap_or(Err(OpError::MOVING))
     }
 }
 

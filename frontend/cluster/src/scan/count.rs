@@ -16,9 +16,9 @@ use tercet_links::link::Link;
 use tercet_proto::v1;
 use tercet_scheduler::Job;
 
-use super::pages::{PAGE_TIMEOUT, View};
-use crate::Cluster;
+use super::pages::PAGE_TIMEOUT;
 use crate::roster::RingState;
+use crate::scan::Scans;
 
 /// The keys that one request asks a worker to leave out, unless a single partition has more. The worker looks each
 /// of them up, so this keeps its statements short.
@@ -58,15 +58,14 @@ struct Lagging {
 /// The workers leave out the keys of `logged`, which count as their states say. If the count is a `job`, each request is a
 /// step of it, so that the workers are not all busy at once.
 pub(crate) async fn at_workers(
-    cluster: &Cluster,
+    scans: &Scans,
     accuracy: Accuracy,
     logged: &[LoggedKey],
     now: UnixMillis,
     job: Option<Job>,
 ) -> Result<KeyCounts, OpError> {
-    let formed = cluster.formed().ok_or(OpError::STARTING)?;
-    let view = View::of(formed);
-    let lagging = Lagging { being_written: formed.being_written(), behind: formed.behind() };
+    let (ring, cores) = (scans.ring()?, &scans.cores);
+    let lagging = Lagging { being_written: cores.being_written(), behind: scans.repairs.behind(cores) };
     let mut total = KeyCounts::new();
     let mut except = Exceptions::new();
     for LoggedKey { id, key, state, .. } in logged {
@@ -81,15 +80,16 @@ pub(crate) async fn at_workers(
         }
     }
     let blank = v1::CountRequest { now_ms: now.0, estimate: accuracy == Accuracy::Any, ..Default::default() };
-    let mut left: Vec<PartitionId> = cluster.partitions.iter().collect();
-    for timeout in [cluster.config.replica_timeout * 2, PAGE_TIMEOUT] {
-        let mut up = view.up();
+    let mut left: Vec<PartitionId> = scans.context.partitions.iter().collect();
+    for timeout in [scans.context.config.replica_timeout * 2, PAGE_TIMEOUT] {
+        let mut up = ring.up();
         let ask = |member: usize, share: &[PartitionId]| {
-            let (link, requests) = (&view.links[member], requests(&blank, share, &except));
+            let (link, requests) = (&ring.links[member], requests(&blank, share, &except));
             async move {
                 let mut counts = KeyCounts::new();
                 for request in requests {
-                    let _step = OptionFuture::from(job.map(|job| cluster.hub.scheduler().step(job))).await;
+                    let _step =
+                        OptionFuture::from(job.map(|job| scans.context.hub.scheduler().step(job))).await;
                     let timeout =
                         if request.except.len() > REQUEST_EXCEPTIONS { PAGE_TIMEOUT } else { timeout };
                     counts = add(counts, count_at(link, request, timeout).await.ok_or(member)?);
@@ -97,7 +97,7 @@ pub(crate) async fn at_workers(
                 Ok::<_, usize>(counts)
             }
         };
-        while let Some(groups) = groups(&view.ring, &left, &up, &lagging, accuracy) {
+        while let Some(groups) = groups(&ring, &left, &up, &lagging, accuracy) {
             left.clear();
             let counts = join_all(groups.iter().map(|group| group.count(&ask))).await;
             for (group, counts) in groups.into_iter().zip(counts) {
@@ -251,18 +251,13 @@ pub(crate) fn from_wire(count: &v1::DatabaseCount) -> Option<(Database, KeyCount
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
-    use std::sync::Arc;
 
     use futures_util::FutureExt;
-    use tercet_common::{Epoch, WorkerId};
-    use tercet_ring::{Member, REPLICAS, RingConfig};
 
     use super::*;
 
     fn ring(workers: WorkerIx) -> RingState {
-        let member = |n| Member::named(WorkerId::new(&format!("w{n}")).unwrap(), 32, "");
-        let config = RingConfig::new("c", Epoch(1), REPLICAS, (0..workers).map(member).collect()).unwrap();
-        RingState { config: Arc::new(config), workers: (10..10 + workers).collect() }
+        RingState { workers: (10..10 + workers).collect(), ..crate::workers::tests::ring(workers) }
     }
 
     /// Counts where each member has so many keys in each of its partitions, or fails. Returns the keys, and the

@@ -1,11 +1,9 @@
 //! Exact counts of keys. The workers leave out the keys that the transaction log has created or deleted, and the
 //! frontend counts those itself.
 
-use std::sync::Arc;
 use std::time::Instant;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tercet_common::message::{COUNT_EXCEPTIONS_MAX, KNOWS_LARGE_COUNTS};
 use tercet_common::{Content, Databases};
 use tercet_coordinator::api::{Accuracy, KeyCounts, OpError};
 use tercet_core::transactions::{Changes, LoggedKey, Selection, Unapplied};
@@ -14,10 +12,7 @@ use tokio::sync::Mutex;
 use super::count::{self, REQUEST_EXCEPTIONS};
 use super::logged::{self, Reader};
 use super::moment::Moment;
-use crate::Cluster;
-
-/// The most keys that a worker below [`KNOWS_LARGE_COUNTS`] can leave out.
-const OLD_EXCEPTIONS_MAX: usize = 16 * 1024;
+use crate::scan::Scans;
 
 #[derive(Clone)]
 pub(crate) struct ExactCount {
@@ -48,45 +43,33 @@ impl LargeCounts {
 }
 
 /// Counts the keys. The count is exact unless clients write meanwhile.
-pub(crate) async fn count(cluster: &Arc<Cluster>, accuracy: Accuracy) -> Result<ExactCount, OpError> {
+pub(crate) async fn count(scans: &Scans, accuracy: Accuracy) -> Result<ExactCount, OpError> {
     if accuracy == Accuracy::ExactKeysAndBytes {
-        return after_checkpoint(cluster, accuracy).await;
+        return after_checkpoint(scans, accuracy).await;
     }
-    let (asked_at, exceptions_max) = (Instant::now(), exceptions_max(cluster));
-    if let Some(count) = beside_log(cluster, accuracy, exceptions_max.min(REQUEST_EXCEPTIONS)).await? {
+    let (asked_at, exceptions_max) = (Instant::now(), scans.workers.features.count_exceptions_max());
+    if let Some(count) = beside_log(scans, accuracy, exceptions_max.min(REQUEST_EXCEPTIONS)).await? {
         return Ok(count);
     }
     let large = async {
-        match beside_log(cluster, accuracy, exceptions_max).await? {
+        match beside_log(scans, accuracy, exceptions_max).await? {
             Some(count) => Ok(count),
-            None => after_checkpoint(cluster, accuracy).await,
+            None => after_checkpoint(scans, accuracy).await,
         }
     };
-    cluster.large_counts.share(asked_at, Box::pin(large)).await
-}
-
-/// How many keys all workers can leave out of a count.
-fn exceptions_max(cluster: &Cluster) -> usize {
-    match cluster.features() {
-        KNOWS_LARGE_COUNTS.. => COUNT_EXCEPTIONS_MAX,
-        _ => OLD_EXCEPTIONS_MAX,
-    }
+    scans.large_counts.share(asked_at, Box::pin(large)).await
 }
 
 /// Returns `None` if the workers would have to leave out more than `limit` logged keys.
-async fn beside_log(
-    cluster: &Arc<Cluster>,
-    accuracy: Accuracy,
-    limit: usize,
-) -> Result<Option<ExactCount>, OpError> {
-    let moment = Moment::take(cluster, Databases::CLIENTS);
+async fn beside_log(scans: &Scans, accuracy: Accuracy, limit: usize) -> Result<Option<ExactCount>, OpError> {
+    let moment = Moment::take(scans, Databases::CLIENTS);
     let selection = Selection { limit, ..Selection::all(Changes::Recounted, Databases::CLIENTS) };
-    let Unapplied { mut keys, next: None } = logged::select(cluster, selection).await? else {
+    let Unapplied { mut keys, next: None } = logged::select(scans, selection).await? else {
         return Ok(None);
     };
     let unsure = Vec::from_iter(keys.extract_if(.., |logged| logged.may_be_void));
     if !unsure.is_empty() {
-        let reader = &Reader::new(cluster);
+        let reader = &Reader::new(scans);
         let reads = stream::iter(unsure).map(|LoggedKey { key, .. }| async move {
             let row = reader.read(key.clone()).await?;
             Ok::<_, OpError>(LoggedKey::new(
@@ -96,23 +79,23 @@ async fn beside_log(
         });
         keys.extend(reads.buffer_unordered(Reader::AT_ONCE).try_collect::<Vec<_>>().await?);
     }
-    at_moment(cluster, accuracy, &moment, keys).await.map(Some)
+    at_moment(scans, accuracy, &moment, keys).await.map(Some)
 }
 
-async fn after_checkpoint(cluster: &Cluster, accuracy: Accuracy) -> Result<ExactCount, OpError> {
-    let moment = Moment::take(cluster, Databases::CLIENTS);
-    cluster.transactor.applied().await?;
-    at_moment(cluster, accuracy, &moment, Vec::new()).await
+async fn after_checkpoint(scans: &Scans, accuracy: Accuracy) -> Result<ExactCount, OpError> {
+    let moment = Moment::take(scans, Databases::CLIENTS);
+    scans.transactor.applied().await?;
+    at_moment(scans, accuracy, &moment, Vec::new()).await
 }
 
 async fn at_moment(
-    cluster: &Cluster,
+    scans: &Scans,
     accuracy: Accuracy,
     moment: &Moment,
     logged: Vec<LoggedKey>,
 ) -> Result<ExactCount, OpError> {
-    let (now, logged) = moment.for_count(logged, exceptions_max(cluster));
-    let counts = count::at_workers(cluster, accuracy, &logged, now, None).await?;
+    let (now, logged) = moment.for_count(logged, scans.workers.features.count_exceptions_max());
+    let counts = count::at_workers(scans, accuracy, &logged, now, None).await?;
     Ok(ExactCount { counts, has_exact_bytes: logged.is_empty() })
 }
 

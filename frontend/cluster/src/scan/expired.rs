@@ -6,9 +6,8 @@ use tercet_common::{Ballot, Databases, Key, Row, UnixMillis};
 use tercet_coordinator::api::{OpError, RowId, ScanFilter, ScanPage};
 use tercet_ring::quorum::majority;
 
-use super::pages::View;
 use super::pages_of_all;
-use crate::Cluster;
+use crate::scan::Scans;
 
 /// The number of expired rows that each worker is asked for in one page.
 const PAGE_ROWS: usize = 4_096;
@@ -27,16 +26,16 @@ pub(crate) struct ExpiredPage {
 /// Lists the rows of these stored databases that have expired at `now`. Versions that only the transaction log holds are
 /// found after their checkpoint.
 pub(crate) async fn list(
-    cluster: &Cluster,
+    scans: &Scans,
     from: RowId,
     databases: Databases,
     now: UnixMillis,
 ) -> Result<ExpiredPage, OpError> {
     let expired_by = Some(UnixMillis::latest_over(now));
     let filter = ScanFilter { limit: PAGE_ROWS, with_data: false, expired_by, databases };
-    let view = View::of(cluster.formed().ok_or(OpError::STARTING)?);
-    let pages = pages_of_all(cluster, &view, from, filter, false).await?;
-    Ok(merge(pages.into_iter().map(|(_, page)| page).collect(), view.ring.config.replicas))
+    let ring = scans.ring()?;
+    let pages = pages_of_all(scans, &ring, from, filter, false).await?;
+    Ok(merge(pages.into_iter().map(|(_, page)| page).collect(), ring.config.replicas))
 }
 
 /// Merges the workers' pages of expired rows, and separates the agreed versions from the disputed keys. The merged

@@ -8,18 +8,20 @@ use tercet_coordinator::api::OpError;
 use tercet_coordinator::engine::Fence;
 use tercet_core::Core;
 
-use crate::Cluster;
+use crate::context::Context;
+use crate::cores::Cores;
+use crate::workers::Workers;
 
 /// Makes every reachable replica promise this frontend's term, so that no put of an earlier owner
 /// can land there. The returned check holds while the unreachable workers stay unreachable. Fails
 /// if a partition is not owned, or a replica does not promise. Implements
 /// [`tercet_coordinator::engine::Listings::fence`].
-pub(crate) async fn fence(cluster: &Cluster) -> Result<Fence, OpError> {
-    let formed = cluster.serving([])?;
+pub(crate) async fn fence(context: &Context, workers: &Workers, cores: &Cores) -> Result<Fence, OpError> {
+    cores.serving([])?;
     // This comes first: a write-back that has failed by now has ended its term.
-    cluster.each_core(Core::repeat_in_doubt_bases);
+    cores.each(Core::repeat_in_doubt_bases);
     let (mut prepares, mut owns_all) = (Vec::new(), true);
-    cluster.with_partitions(&Vec::from_iter(cluster.partitions.iter()), |core, partition| {
+    cores.with_partitions(&Vec::from_iter(context.partitions.iter()), |core, partition| {
         let Some(promise) = core.promise_of(partition) else {
             owns_all = false;
             return core.take_over(partition);
@@ -27,10 +29,10 @@ pub(crate) async fn fence(cluster: &Cluster) -> Result<Fence, OpError> {
         let prepare = |worker| (worker, ReplicaRequest::Prepare { partition, promise });
         prepares.extend(core.unpromised(partition).map(prepare));
     });
-    let peers = formed.roster.all().into_iter();
+    let peers = workers.roster.all().into_iter();
     let absent = Vec::from_iter(peers.filter_map(|peer| Some((peer.link.outage()?, peer))));
     prepares.retain(|(worker, _)| absent.iter().all(|(_, peer)| peer.ix != *worker));
-    let ask = |(worker, prepare)| cluster.ask(worker, prepare, cluster.config.request_timeout);
+    let ask = |(worker, prepare)| workers.ask(worker, prepare, context.config.request_timeout);
     if !owns_all || !join_all(prepares.into_iter().map(ask)).await.into_iter().all(refuses_older_puts) {
         return Err(OpError::ReadUnavailable);
     }

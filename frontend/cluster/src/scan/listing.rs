@@ -5,7 +5,6 @@
 //! live, because a deletion would have reached one of them. Any other key is **in doubt**, since a
 //! replica may have missed its write or its deletion. There are few of these, and each is read.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -20,11 +19,11 @@ use tercet_ring::quorum::majority;
 use tercet_ring::ring_config::Assignment;
 use tokio::sync::Semaphore;
 
-use crate::Cluster;
+use crate::scan::Scans;
 use crate::scan::logged::{self, Reader};
 use crate::scan::moment::Moment;
 use crate::scan::overlay::Overlay;
-use crate::scan::pages::{self, Plan, View};
+use crate::scan::pages::{self, Plan};
 
 /// The most keys asked of a worker at once.
 pub(super) const PAGE_KEYS_MAX: usize = 10_000;
@@ -42,43 +41,43 @@ static TURN: AtomicUsize = AtomicUsize::new(0);
 /// Returns a page of about `limit` live keys at or after `from`, including changes that are only in the log. The page
 /// may be short or empty although more follow. Implements [`tercet_coordinator::engine::Listings::keys`].
 pub(crate) async fn page(
-    cluster: &Arc<Cluster>,
+    scans: &Scans,
     from: RowId,
     limit: usize,
     filter: &KeyFilter,
 ) -> Result<KeyPage, OpError> {
     let (limit, databases) = (limit.clamp(1, PAGE_KEYS_MAX), filter.database.into());
-    let moment = Moment::take(cluster, databases);
+    let moment = Moment::take(scans, databases);
     // The log comes before the workers. In the other order, a checkpoint could move a key between the two unseen.
     let prefix = filter.prefix.clone();
     let selection = Selection { from, prefix, limit, ..Selection::all(Changes::Unapplied, databases) };
-    let Unapplied { keys, next } = logged::select(cluster, selection).await?;
+    let Unapplied { keys, next } = logged::select(scans, selection).await?;
     let mut logged = moment.overrides(keys);
     logged.retain(|logged| logged.id >= from);
     let overlay = Overlay { logged, next, filter, now: moment.now() };
     let page = async {
-        let merged = at_workers(cluster, from, limit, &overlay).await?;
-        Ok::<_, OpError>(read_keys_in_doubt(cluster, merged, filter).await)
+        let merged = at_workers(scans, from, limit, &overlay).await?;
+        Ok::<_, OpError>(read_keys_in_doubt(scans, merged, filter).await)
     };
-    let ((), page) = tokio::try_join!(cluster.transactor.prove_active(), page)?;
+    let ((), page) = tokio::try_join!(scans.transactor.prove_active(), page)?;
     Ok(page)
 }
 
 /// A page of the keys that the workers hold and that are live at `now`, for a database that bypasses the log.
 pub(crate) async fn list(
-    cluster: &Arc<Cluster>,
+    scans: &Scans,
     from: RowId,
     limit: usize,
     filter: &KeyFilter,
     now: UnixMillis,
 ) -> Result<KeyPage, OpError> {
-    let merged = at_workers(cluster, from, limit.min(PAGE_KEYS_MAX), &Overlay::empty(filter, now)).await?;
-    Ok(read_keys_in_doubt(cluster, merged, filter).await)
+    let merged = at_workers(scans, from, limit.min(PAGE_KEYS_MAX), &Overlay::empty(filter, now)).await?;
+    Ok(read_keys_in_doubt(scans, merged, filter).await)
 }
 
 /// A page of the live keys that the workers hold, corrected by `overlay`.
 pub(super) async fn at_workers(
-    cluster: &Cluster,
+    scans: &Scans,
     from: RowId,
     limit: usize,
     overlay: &Overlay<'_>,
@@ -86,17 +85,17 @@ pub(super) async fn at_workers(
     let Overlay { filter, now, .. } = *overlay;
     // Never an error: nobody closes it.
     let _permit = PAGE_READ_PERMITS.acquire().await;
-    let view = View::of(cluster.formed().ok_or(OpError::STARTING)?);
-    let (from, partitions) = pages::rest_of(cluster.partitions, from);
+    let ring = scans.ring()?;
+    let (from, partitions) = pages::rest_of(scans.context.partitions, from);
     let request = with_filter(pages::request(from, partitions, limit), filter);
     let request = v1::ScanRequest { live_at_ms: Some(now.0), ..request };
     let decode = |reply| worker_page(reply, filter);
     let ask = |asked, hedge_after| Plan { partitions, asked, hedge_after, grace: Duration::ZERO };
-    let available = view.available(partitions)?;
+    let available = ring.available(partitions)?;
     let turn = TURN.fetch_add(1, Ordering::Relaxed);
-    let few = pages::few(&view.ring, partitions, available.clone(), turn);
-    let mut pages = view.gather(ask(few, cluster.config.replica_timeout), &request, decode).await?;
-    let assignment = |id| view.ring.config.assignment(id);
+    let few = pages::few(&ring, partitions, available.clone(), turn);
+    let mut pages = ring.gather(ask(few, scans.context.config.replica_timeout), &request, decode).await?;
+    let assignment = |id| ring.config.assignment(id);
     let mut merged = overlay.apply(merge(pages.clone(), assignment), limit);
     if merged.in_doubt.len() > IN_DOUBT_MAX + overlay.in_doubt_max() {
         let answered: Vec<usize> = pages.iter().map(|(ix, _)| *ix).collect();
@@ -104,8 +103,8 @@ pub(super) async fn at_workers(
         // If they do not answer, the keys stay in doubt.
         let others = others.map(|ix| {
             let page = tokio::time::timeout(
-                cluster.config.replica_timeout,
-                pages::ask(view.links[ix].clone(), request.clone()),
+                scans.context.config.replica_timeout,
+                pages::ask(ring.links[ix].clone(), request.clone()),
             );
             async move { Some((ix, page.await.ok()?.and_then(decode).ok()?)) }
         });
@@ -115,10 +114,10 @@ pub(super) async fn at_workers(
     Ok(merged)
 }
 
-async fn read_keys_in_doubt(cluster: &Arc<Cluster>, merged: Merged, filter: &KeyFilter) -> KeyPage {
+async fn read_keys_in_doubt(scans: &Scans, merged: Merged, filter: &KeyFilter) -> KeyPage {
     let Merged { mut keys, in_doubt, next } = merged;
     if !in_doubt.is_empty() {
-        let reader = &Reader::new(cluster);
+        let reader = &Reader::new(scans);
         let read = |listed: ListedKey| async move {
             match reader.read(listed.key.clone()).await {
                 Ok(row) => ListedKey::of(&*row?, listed.place),

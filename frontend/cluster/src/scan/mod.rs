@@ -21,62 +21,117 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tercet_common::{Ballot, Database, Row, UnixMillis};
-use tercet_coordinator::api::{OpError, RowId, ScanFilter, ScanPage, WorkerReadError};
+use tercet_coordinator::api::{Coordinator, OpError, RowId, ScanFilter, ScanPage, WorkerReadError};
 use tercet_coordinator::databases::copies::may_have_value;
 use tercet_core::op::ReadLevel;
 use tercet_proto::v1;
 
-use crate::Cluster;
+use crate::context::Context;
+use crate::cores::Cores;
+use crate::repair::RepairQueue;
+use crate::roster::RingState;
+use crate::scan::exact::LargeCounts;
+use crate::scan::logged::ExitMarkers;
 use crate::scan::moment::Moment;
-use crate::scan::pages::{Plan, View};
+use crate::scan::pages::Plan;
+use crate::transactor::Transactor;
+use crate::workers::Workers;
 
 /// The most rows requested from a worker at once.
 const PAGE_ROWS_MAX: usize = 10_000;
 
-pub(super) async fn scan(
-    cluster: &Cluster,
-    from: RowId,
-    filter: ScanFilter,
-    now: UnixMillis,
-) -> Result<ScanPage, OpError> {
+/// Makes a coordinator for the shard's own engine, or returns `None` if that is gone.
+type NewCoordinator = Box<dyn Fn() -> Option<Coordinator> + Send + Sync>;
+
+/// The sources of listings and counts, and the two results that these share.
+pub(crate) struct Scans {
+    context: Arc<Context>,
+    workers: Arc<Workers>,
+    cores: Arc<Cores>,
+    transactor: Arc<Transactor>,
+    repairs: Arc<RepairQueue>,
+    /// Listings read single keys as a client would, if the workers' pages leave those in doubt.
+    coordinator: NewCoordinator,
+    exit_markers: ExitMarkers,
+    large_counts: LargeCounts,
+}
+
+impl Scans {
+    pub(crate) fn new(
+        context: &Arc<Context>,
+        workers: &Arc<Workers>,
+        cores: &Arc<Cores>,
+        transactor: &Arc<Transactor>,
+        repairs: &Arc<RepairQueue>,
+        coordinator: NewCoordinator,
+    ) -> Arc<Self> {
+        let (context, workers, cores) = (context.clone(), workers.clone(), cores.clone());
+        let (transactor, repairs) = (transactor.clone(), repairs.clone());
+        let (exit_markers, large_counts) = Default::default();
+        Arc::new(Self {
+            context,
+            workers,
+            cores,
+            transactor,
+            repairs,
+            coordinator,
+            exit_markers,
+            large_counts,
+        })
+    }
+
+    fn ring(&self) -> Result<Arc<RingState>, OpError> {
+        self.workers.ring().ok_or(OpError::STARTING)
+    }
+}
+
+/// Returns a page of the rows that `filter` selects. Implements [`tercet_coordinator::engine::Listings::scan`].
+pub(super) async fn scan(scans: &Scans, from: RowId, filter: ScanFilter) -> Result<ScanPage, OpError> {
+    // The time comes first, so that the workers have every renewal up to it.
+    let now = UnixMillis::now();
+    // A search for expired keys need not wait: the next one finds the keys that only the
+    // log holds.
+    if filter.expired_by.is_none() {
+        scans.transactor.applied().await?;
+    }
     // A tombstone must be seen to outvote a stale value. Expired rows are judged by a read of each.
-    let view = View::of(cluster.formed().ok_or(OpError::STARTING)?);
-    let pages = pages_of_all(cluster, &view, from, filter, filter.expired_by.is_none()).await?;
+    let ring = scans.ring()?;
+    let pages = pages_of_all(scans, &ring, from, filter, filter.expired_by.is_none()).await?;
     Ok(merge(pages.into_iter().map(|(_, page)| page).collect(), filter, now))
 }
 
 /// Returns a page of rows without their data, with every key that may have a value on the workers, even an outdated or
 /// expired one. `level` says how many replicas must answer. Implements [`tercet_coordinator::engine::Flushes::copies`].
 pub(super) async fn copies(
-    cluster: &Cluster,
+    scans: &Scans,
     from: RowId,
     limit: usize,
     databases: tercet_common::Databases,
     level: ReadLevel,
 ) -> Result<ScanPage, OpError> {
     let filter = ScanFilter { limit, with_data: false, expired_by: None, databases };
-    let view = View::of(cluster.formed().ok_or(OpError::STARTING)?);
+    let ring = scans.ring()?;
     // Tombstones are many, and matter only if a replica does not answer.
     let mut pages = Vec::new();
-    if !view.up().contains(&false) {
-        pages = pages_of_all(cluster, &view, from, filter, false).await?;
+    if !ring.up().contains(&false) {
+        pages = pages_of_all(scans, &ring, from, filter, false).await?;
     }
-    if pages.len() < view.ring.workers.len() {
+    if pages.len() < ring.workers.len() {
         if level == ReadLevel::All {
             return Err(OpError::ReadUnavailable);
         }
-        pages = pages_of_all(cluster, &view, from, filter, true).await?;
+        pages = pages_of_all(scans, &ring, from, filter, true).await?;
     }
     let next = pages.iter().filter_map(|(_, page)| page.next).min();
     let mut keys: BTreeMap<RowId, Vec<_>> = BTreeMap::new();
     for (member, page) in pages {
         // Damaged rows may be of any database.
         for row in page.rows.into_iter().filter(|row| databases.has(row.key.database())) {
-            keys.entry(RowId::of(&row.key)).or_default().push((view.ring.workers[member], row));
+            keys.entry(RowId::of(&row.key)).or_default().push((ring.workers[member], row));
         }
     }
     keys.retain(|id, copies| {
-        next.is_none_or(|next| *id < next) && may_have_value(&view.ring.group(id.partition), copies)
+        next.is_none_or(|next| *id < next) && may_have_value(&ring.group(id.partition), copies)
     });
     Ok(ScanPage { rows: keys.into_values().filter_map(|mut copies| Some(copies.pop()?.1)).collect(), next })
 }
@@ -84,13 +139,13 @@ pub(super) async fn copies(
 /// Asks all available members of the ring for a page from `from` on. Returns the index and the page of each member that
 /// answers.
 async fn pages_of_all(
-    cluster: &Cluster,
-    view: &View,
+    scans: &Scans,
+    ring: &RingState,
     from: RowId,
     filter: ScanFilter,
     with_tombstones: bool,
 ) -> Result<Vec<(usize, ScanPage)>, OpError> {
-    let (from, partitions) = pages::rest_of(cluster.partitions, from);
+    let (from, partitions) = pages::rest_of(scans.context.partitions, from);
     let request = v1::ScanRequest {
         with_data: filter.with_data,
         expired_by_ms: filter.expired_by.map(|at| at.0),
@@ -101,12 +156,12 @@ async fn pages_of_all(
     };
     let plan = Plan {
         partitions,
-        asked: view.available(partitions)?,
-        hedge_after: cluster.config.replica_timeout,
+        asked: ring.available(partitions)?,
+        hedge_after: scans.context.config.replica_timeout,
         // A worker that hangs delays the scan by at most this.
-        grace: cluster.config.replica_timeout,
+        grace: scans.context.config.replica_timeout,
     };
-    view.gather(plan, &request, page).await
+    ring.gather(plan, &request, page).await
 }
 
 /// Merges pages of the same range. What lies past the end of the shortest unfinished page is not
@@ -148,43 +203,40 @@ fn page(reply: v1::ScanReply) -> Result<ScanPage, String> {
     Ok(ScanPage { rows, next })
 }
 
-/// Returns a page of the live rows, with data, that one worker holds of a database, whether they are current or not.
-/// Implements [`tercet_coordinator::engine::Admin::worker_page`].
+/// Returns a page of the live rows that one worker holds of a database, whether they are current or not.
+/// The rows have their data, except for the bodies and pages of large values.
 pub(super) async fn worker_page(
-    cluster: &Arc<Cluster>,
-    worker: String,
+    scans: &Scans,
+    worker: &str,
     from: RowId,
     limit: usize,
     database: Database,
 ) -> Result<ScanPage, WorkerReadError> {
-    let peers = cluster.formed().map(|formed| formed.roster.all()).unwrap_or_default();
+    let peers = scans.workers.roster.all();
     // The newest connected peer with this id.
     let link = peers.into_iter().rev().map(|peer| peer.link);
     let Some(link) = link.filter(|link| link.id().as_str() == worker).find(|link| link.client().is_some())
     else {
-        return Err(WorkerReadError::Unknown(worker));
+        return Err(WorkerReadError::Unknown(worker.to_owned()));
     };
-    let (moment, limit) = (Moment::take(cluster, database.into()), limit.clamp(1, PAGE_ROWS_MAX));
-    let end = logged::put_ahead(cluster, from, limit, database).await;
+    let (moment, limit) = (Moment::take(scans, database.into()), limit.clamp(1, PAGE_ROWS_MAX));
+    let end = logged::put_ahead(scans, from, limit, database).await;
     let request = v1::ScanRequest {
         with_data: true,
         first_database: database.get().into(),
         last_database: database.get().into(),
-        ..pages::request(from, cluster.partitions, limit)
+        ..pages::request(from, scans.context.partitions, limit)
     };
-    let mut page = pages::ask(link.clone(), request)
+    let mut page = pages::ask(link, request)
         .await
         .and_then(page)
-        .map_err(|error| WorkerReadError::Failed(worker, error))?;
+        .map_err(|error| WorkerReadError::Failed(worker.to_owned(), error))?;
     page.rows.retain(|row| row.key.database() == database && moment.shows(row));
     if let Some(end) = end.filter(|end| page.next.is_none_or(|next| *end < next)) {
         page.rows.retain(|row| RowId::of(&row.key) < end);
         page.next = Some(end);
     }
-    cluster
-        .fill(page)
-        .await
-        .map_err(|error| WorkerReadError::Failed(link.id().to_string(), error.to_string()))
+    Ok(page)
 }
 
 #[cfg(test)]

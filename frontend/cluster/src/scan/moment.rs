@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tercet_common::{Databases, Key, Row, UnixMillis};
 use tercet_core::transactions::{ExpiryTimes, LoggedKey};
 
-use crate::Cluster;
+use crate::scan::Scans;
 
 pub(crate) struct Moment {
     times: ExpiryTimes,
@@ -20,9 +20,9 @@ pub(crate) struct Moment {
 
 impl Moment {
     /// Takes the present moment for a listing of these stored databases.
-    pub(crate) fn take(cluster: &Cluster, databases: Databases) -> Self {
-        let (times, mut rows) = cluster.observe_held_keys();
-        cluster.each_core(|core| rows.extend(core.replaced_past_expiry().cloned()));
+    pub(crate) fn take(scans: &Scans, databases: Databases) -> Self {
+        let (times, mut rows) = scans.transactor.observe_held_keys();
+        scans.cores.each(|core| rows.extend(core.replaced_past_expiry().cloned()));
         rows.retain(|row| databases.has(row.key.database()));
         Self::new(times, &rows)
     }

@@ -19,18 +19,11 @@ use tercet_proto::v1;
 use tercet_ring::quorum::majority;
 use tercet_ring::{Assignment, Partitions};
 
-use crate::Formed;
 use crate::roster::RingState;
 
 /// The deadline for one worker to return a page of a listing. The connection to a worker that hangs
 /// ends sooner.
 pub(super) const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The members of the ring with their links, at one moment.
-pub(super) struct View {
-    pub(super) ring: Arc<RingState>,
-    pub(super) links: Vec<Arc<Link>>,
-}
 
 /// The plan for gathering one page of a listing: which workers to ask first, and how long to wait
 /// for them.
@@ -44,22 +37,12 @@ pub(super) struct Plan {
     pub(super) grace: Duration,
 }
 
-impl View {
-    pub(super) fn of(formed: &Formed) -> Self {
-        let ring = formed.ring();
-        let links = (0..ring.workers.len()).filter_map(|member| formed.link(&ring, member)).collect();
-        Self { ring, links }
-    }
-
-    pub(super) fn up(&self) -> Vec<bool> {
-        self.links.iter().map(|link| link.is_available()).collect()
-    }
-
+impl RingState {
     /// Returns the positions of the available workers among the ring's members. Fails if they do
     /// not include a quorum of each of `partitions`.
     pub(super) fn available(&self, partitions: Partitions) -> Result<Vec<usize>, OpError> {
         let up = self.up();
-        if !covers(&self.ring, partitions, &up) {
+        if !covers(self, partitions, &up) {
             return Err(OpError::ReadUnavailable);
         }
         Ok((0..up.len()).filter(|ix| up[*ix]).collect())
@@ -84,11 +67,11 @@ impl View {
         let (mut pages, mut holes) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
         let deadline = Instant::now() + PAGE_TIMEOUT;
         loop {
-            let has_quorums = covers(&self.ring, partitions, &answered);
+            let has_quorums = covers(self, partitions, &answered);
             let covered = has_quorums
                 && holes
                     .iter()
-                    .all(|(id, holes)| covers_holes(self.ring.config.assignment(*id), &answered, holes));
+                    .all(|(id, holes)| covers_holes(self.config.assignment(*id), &answered, holes));
             let timeout = match covered {
                 true if grace.is_zero() => return Ok(pages),
                 true => grace,
@@ -227,18 +210,12 @@ pub(super) fn position(wire: v1::ScanPosition) -> Result<RowId, String> {
 
 #[cfg(test)]
 mod tests {
-    use tercet_common::{Epoch, WorkerId};
-    use tercet_ring::{Member, REPLICAS, RingConfig};
-
     use super::*;
 
     #[test]
     fn the_fewest_workers_with_a_quorum_of_every_partition_are_asked() {
         for members in 3..8 {
-            let member = |n| Member::named(WorkerId::new(&format!("w{n}")).unwrap(), 16, "");
-            let config =
-                RingConfig::new("c", Epoch(1), REPLICAS, (0..members).map(member).collect()).unwrap();
-            let ring = RingState { config: Arc::new(config), workers: (0..members as u16).collect() };
+            let ring = crate::workers::tests::ring(members as u16);
             let partitions = Partitions::ALL;
             for turn in 0..members {
                 let asked = few(&ring, partitions, (0..members).collect(), turn);

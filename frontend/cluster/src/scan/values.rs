@@ -12,45 +12,46 @@ use tercet_ring::{Assignment, Partitions};
 
 use super::PAGE_ROWS_MAX;
 use super::moment::Moment;
-use super::pages::{self, Plan, View};
-use crate::Cluster;
+use super::pages::{self, Plan};
+use crate::scan::Scans;
 
 /// Returns a page of about `limit` keys from `from` to the end of the partition `last`, with the rows that a linearizable
 /// read would return, as far as the workers' pages show those. Implements
 /// [`tercet_coordinator::engine::Listings::current_rows`].
 pub(crate) async fn current_rows(
-    cluster: &Cluster,
+    scans: &Scans,
     from: RowId,
     last: PartitionId,
     limit: usize,
     database: Database,
 ) -> Result<CurrentPage, OpError> {
     let limit = limit.clamp(1, PAGE_ROWS_MAX);
-    let (from, partitions) = pages::rest_of(cluster.partitions, from);
+    let (from, partitions) = pages::rest_of(scans.context.partitions, from);
     // Without this bound, a worker that lacks the partitions in question would fill its page from later ones.
     let partitions = Partitions { last: last.clamp(partitions.first, partitions.last), ..partitions };
-    let end = PartitionId::new(partitions.last.get() + 1).filter(|id| cluster.partitions.has(*id));
+    let end = PartitionId::new(partitions.last.get() + 1).filter(|id| scans.context.partitions.has(*id));
     // As in a listing, the moment comes first, then the log, and then the workers.
-    let moment = Moment::take(cluster, database.into());
+    let moment = Moment::take(scans, database.into());
     let selection = Selection { from, limit, ..Selection::all(Changes::Unapplied, database.into()) };
-    let logged = cluster.transactor.unapplied(selection).await?;
-    let view = View::of(cluster.formed().ok_or(OpError::STARTING)?);
+    let logged = scans.transactor.unapplied(selection).await?;
+    let ring = scans.ring()?;
     let request = v1::ScanRequest {
         with_data: true,
         first_database: database.get().into(),
         last_database: database.get().into(),
         ..pages::request(from, partitions, limit)
     };
-    let asked = pages::few(&view.ring, partitions, view.available(partitions)?, from.partition.index());
-    let plan = Plan { partitions, asked, hedge_after: cluster.config.replica_timeout, grace: Duration::ZERO };
-    let mut pages = view.gather(plan, &request, worker_page).await?;
+    let asked = pages::few(&ring, partitions, ring.available(partitions)?, from.partition.index());
+    let plan =
+        Plan { partitions, asked, hedge_after: scans.context.config.replica_timeout, grace: Duration::ZERO };
+    let mut pages = ring.gather(plan, &request, worker_page).await?;
     // The proof comes last, because until then the workers may have shown a successor's writes.
-    cluster.transactor.prove_active().await?;
+    scans.transactor.prove_active().await?;
     for (_, WorkerPage { page, .. }) in &mut pages {
         // Damaged rows may be of any database. An expired row then counts as missing, like a tombstone.
         page.rows.retain(|row| row.key.database() == database && moment.shows(row));
     }
-    let mut page = merge(pages, logged, end.map(RowId::start_of), |id| view.ring.config.assignment(id));
+    let mut page = merge(pages, logged, end.map(RowId::start_of), |id| ring.config.assignment(id));
     // A read has more to do for other rows: it opens a value in pages, reports damage, or deletes an expired key.
     let now = UnixMillis::now();
     for (_, row) in &mut page.keys {

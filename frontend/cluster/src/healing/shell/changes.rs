@@ -27,9 +27,10 @@ use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::HealedShard;
 use super::tasks::Tasks;
 use crate::Cluster;
-use crate::healing::Order;
+use crate::healing::drain_orders::Order;
 use crate::roster::Peer;
 
 /// The interval between two runs of the planner of ring changes.
@@ -60,18 +61,20 @@ const DECIDE_TIMEOUT: Duration = Duration::from_secs(5);
 /// first shard also plans the changes. Links and transactions run until `until` is cancelled.
 pub(crate) async fn run(
     cluster: &Arc<Cluster>,
+    shard: &Arc<HealedShard>,
     first: Arc<RingConfig>,
     membership: &Arc<MembershipHandle>,
     tasks: &TaskTracker,
     until: &CancellationToken,
 ) {
-    let shard = first.shards.iter().find(|shard| shard.partitions == cluster.partitions);
-    let shard = shard.expect("the first configuration has this shard").clone();
+    let own = first.shards.iter().find(|own| own.partitions == shard.context.partitions);
+    let own = own.expect("the first configuration has this shard").clone();
     let mut ring = membership.ring();
     ring.mark_changed();
-    let Some(mut orders) = cluster.healing.queue.lock().take() else { return };
+    let Some(mut orders) = shard.healing.drains.take_receiver() else { return };
     let mut driver = Driver {
         cluster: cluster.clone(),
+        shard: shard.clone(),
         membership: membership.clone(),
         register: membership.membership(),
         tasks: tasks.clone(),
@@ -80,15 +83,15 @@ pub(crate) async fn run(
         planner: Planner::default(),
         sightings: Sightings::default(),
         began: Instant::now(),
-        healer: Tasks::new(cluster.clone()),
+        healer: Tasks::new(shard.clone()),
         last_change: None,
         adopted: false,
-        not_taken: cluster.partitions.iter().collect(),
+        not_taken: shard.context.partitions.iter().collect(),
         waits_for: None,
         deciding: None,
     };
     driver.adopt(first);
-    let _settling = super::in_doubt::start(cluster);
+    let _settling = super::in_doubt::start(shard);
     let transacting = cluster.clone();
     let transactions = vital(async move { transacting.run_transactions().await });
     tasks.spawn(until.clone().run_until_cancelled_owned(transactions));
@@ -104,13 +107,13 @@ pub(crate) async fn run(
                     return;
                 }
                 let newest = ring.borrow_and_update().clone();
-                match newest.filter(|config| config.holds(&shard)) {
+                match newest.filter(|config| config.holds(&own)) {
                     Some(config) => driver.adopt(config),
                     None => return,
                 }
             }
             Some(order) = orders.recv(), if driver.deciding.is_none() => driver.obey(order),
-            partitions = cluster.healing.scrubs.take_new() => driver.healer.order_scrubs(partitions),
+            partitions = shard.healing.scrubs.take_new() => driver.healer.order_scrubs(partitions),
             finished = driver.healer.finished() => finished.into_iter().for_each(|done| driver.healer.ended(done)),
             outcome = decision(&mut driver.deciding) => driver.decided(outcome),
             _ = starting.tick(), if !driver.not_taken.is_empty() => driver.take_over(),
@@ -145,7 +148,9 @@ async fn decision(deciding: &mut Option<Deciding>) -> Result<(), String> {
 /// The state of the task that adopts ring configurations and runs the healing tasks of one shard.
 /// In the first shard it also plans and proposes ring changes.
 struct Driver {
+    /// The receiver of the configurations, and of the events of the links.
     cluster: Arc<Cluster>,
+    shard: Arc<HealedShard>,
     membership: Arc<MembershipHandle>,
     register: Arc<Embedded>,
     tasks: TaskTracker,
@@ -175,7 +180,7 @@ impl Driver {
             let (address, members) = (watch::channel(None), self.membership.subscribe());
             let follower = follow(peer.clone(), members, address.0);
             self.tasks.spawn(self.until.clone().run_until_cancelled_owned(vital(follower)));
-            let tls = self.cluster.config.cluster_tls.clone();
+            let tls = self.shard.context.config.cluster_tls.clone();
             self.tasks.spawn(vital(peer.link.run(address.1, tls, self.cluster.clone(), self.until.clone())));
         }
         if config.epoch <= self.config.epoch && self.adopted {
@@ -183,10 +188,10 @@ impl Driver {
         }
         self.adopted = true;
         // A proposal that has timed out may have been decided after all.
-        self.cluster.hub.background().note(DECIDING, Ok::<_, &str>(()));
+        self.shard.context.hub.background().note(DECIDING, Ok::<_, &str>(()));
         self.config = config;
         self.healer.placed();
-        let progress = &self.cluster.healing.progress;
+        let progress = &self.shard.healing.progress;
         if self.config.is_stable() {
             if let Some((what, took, copies, sent)) = progress.ended() {
                 let Copied { rows, bytes, kept, evicted, .. } = sent;
@@ -201,15 +206,15 @@ impl Driver {
     /// Returns the number of partition copies that `config` requires of this shard: one for each
     /// joining replica of each of its partitions.
     fn copies(&self, config: &RingConfig) -> usize {
-        self.cluster.partitions.iter().map(|id| config.assignment(id).joining_replicas().len()).sum()
+        self.shard.context.partitions.iter().map(|id| config.assignment(id).joining_replicas().len()).sum()
     }
 
     /// Takes over the next partitions, so that first writes need not wait. Until the transaction
     /// log is recovered and each partition has a quorum, they are taken over on demand only.
     fn take_over(&mut self) {
-        if self.cluster.is_recovered() && self.cluster.unavailable_partitions() == 0 {
+        if self.shard.context.readiness.is_serving() && self.cluster.unavailable_partitions() == 0 {
             let batch = self.not_taken.split_off(self.not_taken.len().saturating_sub(STARTING_BATCH));
-            self.cluster.with_partitions(&batch, |core, id| core.take_over(id));
+            self.shard.cores.with_partitions(&batch, |core, id| core.take_over(id));
         }
     }
 
@@ -218,15 +223,15 @@ impl Driver {
         // A take-over that nobody waits for is given up when its quorum is out of reach for a
         // moment, and delta sync begins only once all partitions are owned.
         if self.not_taken.is_empty() && !self.healer.owned_all {
-            self.not_taken = self.cluster.partitions.iter().collect();
+            self.not_taken = self.shard.context.partitions.iter().collect();
         }
         self.healer.look(&self.membership.members_now());
-        if self.deciding.is_some() || !self.cluster.leads() {
+        if self.deciding.is_some() || !self.shard.context.leads() {
             return;
         }
         let (decision, unfit_losses) =
             self.ask_planner(|planner, situation| (planner.plan(situation), planner.unfit_losses(situation)));
-        self.cluster.healing.progress.foresees(unfit_losses);
+        self.shard.healing.progress.foresees(unfit_losses);
         match decision {
             Decision::Rest | Decision::Wait(Wait::Copying { .. }) => self.waits(None),
             Decision::Wait(why) => self.waits(Some(why)),
@@ -243,11 +248,13 @@ impl Driver {
     /// finished copies, and returns its result.
     fn ask_planner<T>(&mut self, question: impl FnOnce(&mut Planner, &Situation<'_>) -> T) -> T {
         let workers = self.sightings();
-        let copied_elsewhere = self.cluster.healing.others.lock().copied.clone();
+        let copied_elsewhere = self.shard.healing.others.lock().copied.clone();
+        // Positions among the members name workers only in the configuration that the cores are using.
+        let ring = self.shard.workers.ring().filter(|ring| ring.config.epoch == self.config.epoch);
         let copied = |partition: PartitionId, member: u16| {
             let epoch = self.config.assignment(partition).epoch;
-            let joining = self.cluster.number_of(&self.config, member);
-            joining.is_some_and(|joining| self.healer.has_copied(&(partition, epoch, joining)))
+            let joining = ring.as_ref().and_then(|ring| ring.workers.get(usize::from(member)));
+            joining.is_some_and(|joining| self.healer.has_copied(&(partition, epoch, *joining)))
                 || copied_elsewhere.contains(&(partition, epoch))
         };
         let situation = Situation {
@@ -266,7 +273,7 @@ impl Driver {
         let pause = match &change.what {
             ChangeKind::Complete if change.next.is_stable() => None,
             ChangeKind::Complete
-                if self.healer.is_copying() && self.cluster.hub.scheduler().share().is_some() =>
+                if self.healer.is_copying() && self.shard.context.hub.scheduler().share().is_some() =>
             {
                 Some(COMPLETE_BESIDE_CLIENTS_EVERY)
             }
@@ -291,16 +298,16 @@ impl Driver {
             tracing::info!(%why, "ring change postponed");
         }
         self.waits_for = kind;
-        self.cluster.healing.progress.waits(why);
+        self.shard.healing.progress.waits(why);
     }
 
     /// Returns the present state of each registered worker, as input for the planner of ring
     /// changes.
     fn sightings(&mut self) -> Vec<Sighting> {
-        let cluster = &self.cluster;
+        let shard = &self.shard;
         let is_connected = |worker: &WorkerView, seen: &Seen| {
-            let worker = cluster.find_worker(&worker.id, &seen.identity.uuid)?;
-            Some(cluster.is_available(worker))
+            let worker = shard.workers.roster.find(&worker.id, &seen.identity.uuid)?;
+            Some(shard.workers.is_available(worker))
         };
         self.sightings.look(&self.membership.members_now(), is_connected, self.began.elapsed())
     }
@@ -311,19 +318,19 @@ impl Driver {
     fn decide(&mut self, change: Change, order: Option<oneshot::Sender<Result<(), DrainError>>>) {
         let Change { next, what, partitions } = &change;
         let changed = |id: &PartitionId| next.assignment(*id).epoch != self.config.assignment(*id).epoch;
-        let held: Vec<PartitionId> = self.cluster.partitions.iter().filter(changed).collect();
+        let held: Vec<PartitionId> = self.shard.context.partitions.iter().filter(changed).collect();
         let starts = self.config.is_stable() && !next.is_stable();
         if starts {
             let copies: usize = next.partitions.iter().map(|row| row.joining_replicas().len()).sum();
             let (what, about_keys) = (described(what), self.about_keys(copies));
             let number = next.epoch.0;
             tracing::info!(what, partitions, copies, about_keys, number, "starting proactive re-replication");
-            self.cluster.healing.progress.began(what, self.copies(next));
+            self.shard.healing.progress.began(what, self.copies(next));
         }
-        let (cluster, register) = (self.cluster.clone(), self.register.clone());
+        let (shard, register) = (self.shard.clone(), self.register.clone());
         let (expected, next, drained) = (self.config.epoch, next.clone(), held.clone());
         let outcome = tokio::spawn(async move {
-            drain(&cluster, &drained).await;
+            drain(&shard, &drained).await;
             match tokio::time::timeout(DECIDE_TIMEOUT, register.compare_and_swap(expected, next)).await {
                 Ok(decided) => decided.map_err(|error| error.to_string()),
                 Err(_) => Err("too few workers have answered".to_owned()),
@@ -337,7 +344,7 @@ impl Driver {
     fn decided(&mut self, outcome: Result<(), String>) {
         let Some(Deciding { change, held, starts, order, .. }) = self.deciding.take() else { return };
         let what = described(&change.what);
-        self.cluster.hub.background().note(DECIDING, outcome.as_ref());
+        self.shard.context.hub.background().note(DECIDING, outcome.as_ref());
         match &outcome {
             Ok(()) => {
                 self.last_change = Some(Instant::now());
@@ -347,9 +354,9 @@ impl Driver {
             Err(error) => {
                 // If it is decided after all, the ring watch reports it.
                 tracing::warn!(what, error, "a configuration was not decided");
-                self.cluster.with_partitions(&held, |core, id| core.release(id));
+                self.shard.cores.with_partitions(&held, |core, id| core.release(id));
                 if starts {
-                    let _ = self.cluster.healing.progress.ended();
+                    let _ = self.shard.healing.progress.ended();
                 }
             }
         }
@@ -395,12 +402,12 @@ impl Driver {
 
 /// Holds back new puts of these partitions, and waits up to [`DRAIN_TIMEOUT`] for the puts in
 /// flight to end.
-async fn drain(cluster: &Cluster, partitions: &[PartitionId]) {
-    cluster.with_partitions(partitions, |core, id| core.hold(id));
+async fn drain(shard: &HealedShard, partitions: &[PartitionId]) {
+    shard.cores.with_partitions(partitions, |core, id| core.hold(id));
     let deadline = Instant::now() + DRAIN_TIMEOUT;
     loop {
         let mut left = 0;
-        cluster.with_partitions(partitions, |core, id| left += usize::from(!core.is_drained(id)));
+        shard.cores.with_partitions(partitions, |core, id| left += usize::from(!core.is_drained(id)));
         if left == 0 || Instant::now() >= deadline {
             return;
         }

@@ -6,7 +6,8 @@ use tercet_core::WorkerIx;
 use tercet_healing::schedule::{self, Kind, Schedule, Task};
 use tercet_scheduler::{Backlog, Job};
 
-use crate::{Cluster, repair};
+use super::HealedShard;
+use crate::repair;
 
 /// The urgency of copies and repairs while one more failure could cost a quorum. They then always have a step under
 /// way, whatever the clients' delay.
@@ -26,13 +27,13 @@ pub(super) fn job_of(kind: Kind) -> Job {
 
 /// Reports the `waiting` and the `running` tasks of a shard whose partitions lie on `workers`.
 pub(super) fn report<'a>(
-    cluster: &Cluster,
+    shard: &HealedShard,
     schedule: &Schedule,
     waiting: &schedule::Backlog,
     running: impl Iterator<Item = &'a Task> + Clone,
     workers: &BTreeSet<WorkerIx>,
 ) {
-    let lacks_worker = !workers.iter().all(|worker| cluster.is_available(*worker));
+    let lacks_worker = !workers.iter().all(|worker| shard.workers.is_available(*worker));
     for job in BTreeSet::from(Kind::ALL.map(job_of)) {
         let kinds = Kind::ALL.into_iter().filter(|kind| job_of(*kind) == job);
         let own = running.clone().filter(|task| job_of(task.kind) == job);
@@ -46,21 +47,21 @@ pub(super) fn report<'a>(
             Job::Copy if lacks_worker => MISSING_REPLICA_URGENCY,
             Job::Repair if waiting.damaged > 0 => MISSING_REPLICA_URGENCY,
             Job::Repair if !lacks_worker => {
-                MISSING_REPLICA_URGENCY.min(cluster.missed_keys() as f64 / repair::KEYS_MAX as f64)
+                MISSING_REPLICA_URGENCY.min(shard.repairs.len() as f64 / repair::KEYS_MAX as f64)
             }
-            Job::Collection => cluster.healing.collection.lock().urgency(),
+            Job::Collection => shard.healing.deletions.collection_urgency(),
             _ if is_in_the_way => IN_THE_WAY_URGENCY,
             _ => 0.0,
         };
         let obstacle = match running {
             _ if left == 0 => None,
             0 if lacks_worker => Some("a worker that is away"),
-            0 if job != Job::Copy && cluster.healing.progress.is_changing() => Some("the ring change"),
+            0 if job != Job::Copy && shard.healing.progress.is_changing() => Some("the ring change"),
             0 if is_set_aside => Some("a slow worker"),
-            0 if job == Job::Collection && cluster.missed_keys() > 0 => Some("a worker to catch up"),
+            0 if job == Job::Collection && !shard.repairs.is_empty() => Some("a worker to catch up"),
             0 => None,
-            _ => (!cluster.slow_workers().is_empty()).then_some("a slow worker"),
+            _ => (!shard.slow_workers().is_empty()).then_some("a slow worker"),
         };
-        cluster.report(job, Backlog { left, urgency, obstacle });
+        shard.context.report(job, Backlog { left, urgency, obstacle });
     }
 }

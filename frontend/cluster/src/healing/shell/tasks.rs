@@ -26,9 +26,9 @@ use tercet_membership::{MembersView, Seen};
 use tercet_ring::Partitions;
 use tokio::task::JoinSet;
 
+use super::HealedShard;
 use super::jobs::{self, job_of};
-use super::scheduled::Scheduled;
-use crate::Cluster;
+use super::peers::TaskPeers;
 use crate::healing::ShardHealing;
 
 /// The limits and intervals of the healing schedule.
@@ -42,9 +42,6 @@ const TUNING: Tuning = Tuning {
     retry_after_max: Duration::from_secs(15),
 };
 
-/// Writers are throttled once this many tombstones are overdue.
-const OVERDUE_TOMBSTONES_MAX: usize = 200_000;
-
 /// The time after which a new frontend can be expected to own all partitions, if each has a quorum. From then on,
 /// absences of workers are tracked even if it does not.
 const OWNING_TIMEOUT: Duration = Duration::from_secs(30);
@@ -55,7 +52,7 @@ pub(super) type CopyName = (PartitionId, Epoch, WorkerIx);
 /// Runs the healing tasks of one shard and tracks their results. The times that it gives to the schedule count from
 /// its creation.
 pub(super) struct Tasks {
-    cluster: Arc<Cluster>,
+    shard: Arc<HealedShard>,
     instruments: Arc<Instruments>,
     schedule: Schedule,
     rotation: Option<Rotation>,
@@ -108,17 +105,20 @@ fn tuning_of(partitions: Partitions) -> Tuning {
 }
 
 impl Tasks {
-    pub(super) fn new(cluster: Arc<Cluster>) -> Self {
-        let config = &cluster.config;
+    pub(super) fn new(shard: Arc<HealedShard>) -> Self {
+        let config = &shard.context.config;
         let put_life = put_life(config.replica_timeout, config.slow_timeout);
         // With several shards, reports of the writes that a worker has missed elsewhere arrive with a delay.
-        let delay =
-            if cluster.partitions == Partitions::ALL { Duration::ZERO } else { config.heartbeat_timeout };
+        let delay = if shard.context.partitions == Partitions::ALL {
+            Duration::ZERO
+        } else {
+            config.heartbeat_timeout
+        };
         let positions = Positions::new(put_life + delay, config.heartbeat_timeout);
-        let tuning = tuning_of(cluster.partitions);
+        let tuning = tuning_of(shard.context.partitions);
         Self {
             rotation: Rotation::new(config.scrub_interval),
-            cluster,
+            shard,
             instruments: Arc::default(),
             schedule: Schedule::new(tuning, rand::random_range(..usize::from(PARTITIONS))),
             positions,
@@ -144,10 +144,10 @@ impl Tasks {
         let mut workers = BTreeSet::new();
         let mut epochs = BTreeMap::new();
         for partition in PartitionId::all() {
-            let Some(group) = self.cluster.group(partition) else { continue };
+            let Some(group) = self.shard.workers.group(partition) else { continue };
             let everyone = group.everyone().to_vec();
             workers.extend(everyone.iter().copied());
-            if !self.cluster.partitions.has(partition) {
+            if !self.shard.context.partitions.has(partition) {
                 continue;
             }
             let joining_replicas: Vec<WorkerIx> =
@@ -184,69 +184,64 @@ impl Tasks {
     /// Checks the workers' state, advances journal positions and publishes the backlog.
     pub(super) fn look(&mut self, members: &MembersView) {
         let now = self.now();
-        for worker in self.cluster.healing.take_missed() {
+        for worker in self.shard.healing.suspects.take_missed() {
             self.positions.missed(worker);
         }
-        if !self.owned_all && self.cluster.owns_all() {
+        if !self.owned_all && self.shard.cores.owns_all() {
             self.owned_all = true;
             // This frontend cannot know which writes of earlier frontends were missed.
             self.workers.iter().for_each(|worker| self.positions.lost_track(*worker, now));
         }
         self.positions.resume(&self.out_of_reach(), now);
         let seen = self.seen(members);
-        if self.owned_all && self.cluster.leads() {
+        if self.owned_all && self.shard.context.leads() {
             for (worker, seen) in &seen {
                 self.positions.observe(*worker, &seen.identity.uuid, seen.journal_seq, now);
             }
         }
         for worker in self.workers.iter().copied() {
-            let repairs = self.cluster.repairs_of(worker);
+            let repairs = self.shard.repairs.standing_with(&self.shard.cores, worker);
             self.positions.repairs(worker, repairs, now);
-            if self
-                .cluster
-                .worker_id(worker)
-                .is_some_and(|id| self.cluster.healing.others.lock().behind.contains(&id))
-            {
+            let id = self.shard.workers.roster.id_of(worker);
+            if id.is_some_and(|id| self.shard.healing.others.lock().behind.contains(&id)) {
                 self.positions.missed(worker);
             }
-            let present = self.cluster.is_available(worker).then(|| Presence {
+            let present = self.shard.workers.is_available(worker).then(|| Presence {
                 life: seen.get(&worker).map(|seen| seen.identity.boot_generation),
                 forgotten: repairs.forgotten,
             });
             if self.owned_all || now > OWNING_TIMEOUT {
                 match self.absences.observe(worker, present, self.owned_all) {
                     Some(Compare::AtOnce) => {
-                        self.cluster.healing.suspects.lock().extend(self.schedule.partitions_of(worker));
+                        self.shard.healing.suspects.suspect(self.schedule.partitions_of(worker));
                         self.schedule.touched_worker(worker, now);
                     }
                     Some(Compare::InPassing) => self.schedule.started(worker),
                     None => {}
                 }
-                if let Some(queue) = self.cluster.repairs()
-                    && present.is_some()
-                    && !self.positions.awaits_sync(worker)
-                {
-                    queue.synced(usize::from(worker), repairs, |id| self.positions.is_left_out(worker, id));
+                if present.is_some() && !self.positions.awaits_sync(worker) {
+                    let is_left_out = |id| self.positions.is_left_out(worker, id);
+                    self.shard.repairs.synced(usize::from(worker), repairs, is_left_out);
                 }
             }
             if present.is_some() && self.positions.is_due(worker, now) {
                 self.schedule.delta();
             }
         }
-        match self.cluster.leads() {
+        match self.shard.context.leads() {
             true => self.remember(),
-            false => *self.cluster.healing.own.lock() = Some(self.summary()),
+            false => *self.shard.healing.own.lock() = Some(self.summary()),
         }
-        self.schedule.set_slow(self.cluster.slow_workers(), now);
+        self.schedule.set_slow(self.shard.slow_workers(), now);
         self.schedule_scrubs(&seen);
         self.blocked.retain(|name| self.called_for.contains(name) && !self.copied.contains(name));
-        self.cluster.healing.progress.blocked(self.blocked.len());
+        self.shard.healing.progress.blocked(self.blocked.len());
         let backlog = self.schedule.backlog(now);
         self.schedule_collections();
-        jobs::report(&self.cluster, &self.schedule, &backlog, self.names.values(), &self.workers);
+        jobs::report(&self.shard, &self.schedule, &backlog, self.names.values(), &self.workers);
         self.instruments.backlog(&backlog);
-        self.cluster.healing.progress.heals(HealingStatus {
-            missed_keys: self.cluster.missed_keys(),
+        self.shard.healing.progress.heals(HealingStatus {
+            missed_keys: self.shard.repairs.len(),
             suspect_partitions: backlog.touched,
             oldest_compare_seconds: (backlog.uncompared == 0)
                 .then(|| backlog.oldest_compare.unwrap_or_default().as_secs()),
@@ -254,34 +249,27 @@ impl Tasks {
     }
 
     fn schedule_collections(&mut self) {
-        let (now, healing) = (self.now(), &self.cluster.healing);
-        let due = healing.tombstones.lock().due();
+        let (now, deletions) = (self.now(), &self.shard.healing.deletions);
+        let due = deletions.tombstones.lock().due();
         due.into_iter().for_each(|partition| self.schedule.collect(partition, now));
-        let cluster = &self.cluster;
-        self.schedule
-            .hold_collections(|id| cluster.stable(id).is_some_and(|group| cluster.is_behind(&group)));
+        let (shard, peers) = (&self.shard, TaskPeers::new(&self.shard, None));
+        self.schedule.hold_collections(|id| peers.stable(id).is_some_and(|group| peers.is_behind(&group)));
         // A partition that lacks a replica, is being copied, is held back or is set aside cannot be collected, however
         // slow the writers are.
         let can_collect = self.called_for.is_empty()
-            && self.workers.iter().all(|worker| self.cluster.is_available(*worker));
-        let overdue = healing.tombstones.lock().overdue(|id| can_collect && !self.schedule.is_held(id));
-        let is_hindered = !cluster.slow_workers().is_empty();
-        healing.collection.lock().is_hindered = is_hindered;
-        healing.collection.lock().backlog = overdue as f64 / OVERDUE_TOMBSTONES_MAX as f64;
-        // Such a backlog is urgent but slows no writer, so no other condition shows it.
-        let is_behind = is_hindered && overdue > OVERDUE_TOMBSTONES_MAX;
+            && self.workers.iter().all(|worker| self.shard.workers.is_available(*worker));
+        let overdue = deletions.tombstones.lock().overdue(|id| can_collect && !self.schedule.is_held(id));
+        // A backlog that a slow worker hinders is urgent but slows no writer, so no other condition shows it.
+        let is_behind = deletions.note_overdue(overdue, !shard.slow_workers().is_empty());
         let outcome = if is_behind { Err("their collection waits for a slow worker") } else { Ok(()) };
-        cluster.hub.background().note_in(
-            "keeping up with tombstones",
-            Some(cluster.partitions.first),
-            outcome,
-        );
+        let first = Some(shard.context.partitions.first);
+        shard.context.hub.background().note_in("keeping up with tombstones", first, outcome);
     }
 
     /// Schedules scrubs of the partitions that heartbeats name as damaged, and of those that are due in the regular
     /// rotation.
     fn schedule_scrubs(&mut self, seen: &BTreeMap<WorkerIx, &Seen>) {
-        let (now, own) = (self.now(), self.cluster.partitions);
+        let (now, own) = (self.now(), self.shard.context.partitions);
         for seen in seen.values() {
             let Some(damage) = seen.report.damage.filter(|damage| damage.partitions() > 0) else { continue };
             for partition in own.iter().filter(|id| damage.is_in(*id)) {
@@ -304,13 +292,13 @@ impl Tasks {
         if error.is_none() {
             self.schedule.scrubbed(partition, left > 0, self.now());
         }
-        let named = |(worker, count)| Some((self.cluster.worker_id(worker)?, count));
+        let named = |(worker, count)| Some((self.shard.workers.roster.id_of(worker)?, count));
         let found: BTreeMap<_, _> = found.into_iter().filter_map(named).collect();
         if !found.is_empty() {
             tracing::warn!(partition = partition.get(), ?found, left, "a scrub has found damaged copies");
         }
-        let failure = error.map(|error| error.describe(|worker| self.cluster.worker_id(worker)));
-        self.cluster.healing.scrubs.ended(partition, Findings { rows: compared.rows, found, left }, failure);
+        let failure = error.map(|error| error.describe(|worker| self.shard.workers.roster.id_of(worker)));
+        self.shard.healing.scrubs.ended(partition, Findings { rows: compared.rows, found, left }, failure);
     }
 
     fn summary(&self) -> ShardHealing {
@@ -320,44 +308,45 @@ impl Tasks {
         }
         let behind =
             self.workers.iter().filter(|worker| !self.owned_all || !self.positions.is_whole(**worker));
-        ShardHealing { copied, behind: behind.filter_map(|worker| self.cluster.worker_id(*worker)).collect() }
+        ShardHealing {
+            copied,
+            behind: behind.filter_map(|worker| self.shard.workers.roster.id_of(*worker)).collect(),
+        }
     }
 
     /// Sends each worker the positions in its peers' journals that it is confirmed to have reached, for it to store.
     /// If a message is lost, a later one replaces it.
     fn remember(&mut self) {
         for (target, positions) in self.positions.take_confirmed() {
-            let cluster = self.cluster.clone();
+            let peers = TaskPeers::new(&self.shard, None);
             let memory = PeerProgress { positions, witnesses: Vec::new() };
-            tokio::spawn(async move {
-                Peers::ask(&*cluster, target, SyncRequest::Remember { memory }).await.is_ok()
-            });
+            tokio::spawn(async move { peers.ask(target, SyncRequest::Remember { memory }).await.is_ok() });
         }
     }
 
     /// The partitions that cannot be compared, because one of their replicas is away.
     fn out_of_reach(&self) -> BTreeSet<PartitionId> {
-        let away = self.workers.iter().filter(|worker| !self.cluster.is_available(**worker));
+        let away = self.workers.iter().filter(|worker| !self.shard.workers.is_available(**worker));
         away.flat_map(|worker| self.schedule.partitions_of(*worker)).collect()
     }
 
     /// The last heartbeat of each member.
     fn seen<'a>(&self, members: &'a MembersView) -> BTreeMap<WorkerIx, &'a Seen> {
         let seen = members.workers.iter().filter_map(|worker| Some((&worker.id, worker.seen.as_ref()?)));
-        seen.filter_map(|(id, seen)| Some((self.cluster.find_worker(id, &seen.identity.uuid)?, seen)))
+        seen.filter_map(|(id, seen)| Some((self.shard.workers.roster.find(id, &seen.identity.uuid)?, seen)))
             .collect()
     }
 
     /// Starts every task that may start now.
     pub(super) fn start(&mut self, members: impl Fn() -> MembersView) {
         let now = self.now();
-        let is_available = |worker: &WorkerIx| self.cluster.is_available(*worker);
+        let is_available = |worker: &WorkerIx| self.shard.workers.is_available(*worker);
         let usable: BTreeSet<WorkerIx> = self.workers.iter().copied().filter(is_available).collect();
-        let is_paused = |kind: &Kind| self.cluster.hub.scheduler().is_paused(job_of(*kind));
+        let is_paused = |kind: &Kind| self.shard.context.hub.scheduler().is_paused(job_of(*kind));
         self.schedule.pause(Kind::ALL.into_iter().filter(is_paused).collect());
         while let Some(task) = self.schedule.next(now, |worker| usable.contains(&worker)) {
             let (peers, instruments) =
-                (Scheduled::new(self.cluster.clone(), job_of(task.kind)), self.instruments.clone());
+                (TaskPeers::new(&self.shard, Some(job_of(task.kind))), self.instruments.clone());
             match task.work {
                 Work::Copy { partition, joining } => {
                     let run = run_copy(peers, instruments, task.clone(), partition, joining);
@@ -368,20 +357,20 @@ impl Tasks {
                     self.run(task, run);
                 }
                 Work::Collect { partition } => {
-                    let selection = self.cluster.healing.tombstones.lock().take(partition);
+                    let selection = self.shard.healing.deletions.tombstones.lock().take(partition);
                     let run = run_collect(peers, instruments, task.clone(), partition, selection);
                     self.run(task, run);
                 }
                 Work::Scrub { partition } => {
-                    self.cluster.healing.scrubs.began(partition);
+                    self.shard.healing.scrubs.began(partition);
                     self.run(task.clone(), run_scrub(peers, task, partition));
                 }
                 Work::Delta => {
                     let is_due = |worker: &WorkerIx| self.positions.is_due(*worker, now);
                     let targets: Vec<WorkerIx> = usable.iter().copied().filter(is_due).collect();
-                    let (partitions, left_out) = (self.cluster.partitions, self.out_of_reach());
+                    let (partitions, left_out) = (self.shard.context.partitions, self.out_of_reach());
                     let in_reach = partitions.iter().filter(|id| !left_out.contains(id));
-                    let groups = in_reach.filter_map(|id| self.cluster.group(id));
+                    let groups = in_reach.filter_map(|id| self.shard.workers.group(id));
                     let shared = groups.filter(|group| targets.iter().any(|target| group.contains(*target)));
                     let sharers: BTreeSet<WorkerIx> = shared.flat_map(|group| group.everyone()).collect();
                     let members = members();
@@ -423,8 +412,10 @@ impl Tasks {
 
     pub(super) fn ended(&mut self, Finished { task, outcome, found }: Finished) {
         let (now, kind, began) = (self.now(), task.kind, task.began);
-        let error =
-            outcome.as_ref().err().map(|error| error.describe(|worker| self.cluster.worker_id(worker)));
+        let error = outcome
+            .as_ref()
+            .err()
+            .map(|error| error.describe(|worker| self.shard.workers.roster.id_of(worker)));
         if let Some(error) = &error {
             tracing::debug!(kind = kind.name(), work = ?task.work, %error, "a healing task failed; will try again");
         }
@@ -434,16 +425,16 @@ impl Tasks {
         let is_out_of_room = outcome.as_ref().is_err_and(HealError::is_lack_of_room);
         if kind == Kind::Touched {
             // If all comparisons fail, a partition's next turn may come too late to continue its series of failures.
-            self.cluster.hub.background().note(activity(kind), noted.clone());
+            self.shard.context.hub.background().note(activity(kind), noted.clone());
         }
         // Copies are given up together, and the next change may never get to the same partition.
         let partition = task.work.partition().filter(|_| kind != Kind::Copy);
-        self.cluster.hub.background().note_in(activity(kind), partition, noted);
+        self.shard.context.hub.background().note_in(activity(kind), partition, noted);
         match (found, task.work) {
             (Found::Copy(epoch), Work::Copy { partition, joining })
                 if how == Ended::Done && self.copied.insert((partition, epoch, joining)) =>
             {
-                self.cluster.healing.progress.copied();
+                self.shard.healing.progress.copied();
             }
             (Found::Copy(epoch), Work::Copy { partition, joining }) if outcome == Err(HealError::Damaged) => {
                 self.blocked.insert((partition, epoch, joining));
@@ -454,17 +445,12 @@ impl Tasks {
                 self.scrub_ended(partition, scrubbed, outcome.as_ref().err());
             }
             (Found::Compare(compared), Work::Compare { partition }) => {
-                // Another comparison is waiting if the partition has become a suspect again while this one ran.
-                let mut suspects = self.cluster.healing.suspects.lock();
-                if (how == Ended::Done || is_out_of_room)
-                    && suspects.contains(&partition)
-                    && !self.schedule.pending(partition).any(|kind| kind == Kind::Touched)
-                {
-                    suspects.remove(&partition);
+                if how == Ended::Done || is_out_of_room {
+                    let is_waiting = || self.schedule.pending(partition).any(|kind| kind == Kind::Touched);
+                    self.shard.healing.suspects.compared(partition, is_waiting);
                 }
-                drop(suspects);
                 if compared.tombstones > 0 {
-                    self.cluster.healing.tombstones.lock().counted(partition, compared.tombstones);
+                    self.shard.healing.deletions.tombstones.lock().counted(partition, compared.tombstones);
                     self.schedule.collect(partition, now);
                 }
                 if !compared.unsettled.is_empty() {
@@ -472,13 +458,13 @@ impl Tasks {
                 }
             }
             (Found::Collect(found), Work::Collect { partition }) if how == Ended::Done => {
-                self.cluster.healing.tombstones.lock().put_back(partition, found.left);
+                self.shard.healing.deletions.tombstones.lock().put_back(partition, found.left);
             }
             (_, Work::Collect { partition }) => {
-                self.cluster.healing.tombstones.lock().add_nameless(partition)
+                self.shard.healing.deletions.tombstones.lock().add_nameless(partition)
             }
             (Found::Delta(DeltaJob { targets, left_out, .. }, delta), _) => {
-                self.cluster.healing.suspects.lock().extend(&delta.later);
+                self.shard.healing.suspects.suspect(delta.later.iter().copied());
                 delta.later.iter().for_each(|partition| self.schedule.touched(*partition, now));
                 if how == Ended::Done || is_out_of_room {
                     targets.iter().for_each(|target| self.positions.left_out(*target, &left_out));
@@ -507,38 +493,40 @@ impl Tasks {
 }
 
 async fn run_copy(
-    peers: Scheduled,
+    peers: TaskPeers,
     instruments: Arc<Instruments>,
     task: Task,
     partition: PartitionId,
     joining: WorkerIx,
 ) -> Finished {
-    let cluster = &peers.cluster;
+    let shard = &peers.shard;
     let moved = |task| Finished { task, outcome: Err(HealError::Moved), found: Found::Nothing };
-    let Some(group) = cluster.group(partition).filter(|group| group.is_joint()) else { return moved(task) };
+    let Some(group) = shard.workers.group(partition).filter(|group| group.is_joint()) else {
+        return moved(task);
+    };
     if group.replicas.contains(&joining) || !group.contains(joining) {
         return moved(task);
     }
     let (up, down): (Vec<WorkerIx>, Vec<WorkerIx>) =
-        group.replicas.iter().partition(|worker| cluster.is_available(**worker));
+        group.replicas.iter().partition(|worker| shard.workers.is_available(**worker));
     let (old, name) = ([up, down].concat(), rand::random());
     let job = CopyJob { partition, epoch: group.epoch, old, joining, name };
     let (mut done, mut told) = (Copied::default(), Copied::default());
     let mut progress = |now: &Copied| {
         instruments.copied(&told, now);
-        cluster.healing.progress.sent(&told, now);
+        shard.healing.progress.sent(&told, now);
         told = *now;
     };
     let outcome = copy::copy(&peers, &job, &mut done, &mut progress).await;
     progress(&done);
     if done.is_acknowledged {
-        cluster.healing.own_copies.lock().insert(partition, joining, job.epoch);
+        shard.healing.own_copies.lock().insert(partition, joining, job.epoch);
     }
     Finished { task, outcome, found: Found::Copy(job.epoch) }
 }
 
 async fn run_compare(
-    peers: Scheduled,
+    peers: TaskPeers,
     instruments: Arc<Instruments>,
     task: Task,
     partition: PartitionId,
@@ -556,7 +544,7 @@ async fn run_compare(
 }
 
 async fn run_collect(
-    peers: Scheduled,
+    peers: TaskPeers,
     instruments: Arc<Instruments>,
     task: Task,
     partition: PartitionId,
@@ -568,11 +556,11 @@ async fn run_collect(
         None => Err(HealError::Moved),
     };
     instruments.collected(&done);
-    peers.cluster.healing.collection.lock().removed += done.collected;
+    peers.shard.healing.deletions.collected(done.collected);
     Finished { task, outcome, found: Found::Collect(done) }
 }
 
-async fn run_scrub(owner: Scheduled, task: Task, partition: PartitionId) -> Finished {
+async fn run_scrub(owner: TaskPeers, task: Task, partition: PartitionId) -> Finished {
     let mut done = Scrubbed::default();
     let outcome = match owner.stable(partition) {
         Some(group) => Box::pin(scrub::scrub(&owner, &group, &mut done)).await,
@@ -581,7 +569,7 @@ async fn run_scrub(owner: Scheduled, task: Task, partition: PartitionId) -> Fini
     Finished { task, outcome, found: Found::Scrub(done) }
 }
 
-async fn run_delta(peers: Scheduled, instruments: Arc<Instruments>, task: Task, job: DeltaJob) -> Finished {
+async fn run_delta(peers: TaskPeers, instruments: Arc<Instruments>, task: Task, job: DeltaJob) -> Finished {
     let mut done = Delta::default();
     let outcome = delta::delta(&peers, &job, &mut done).await;
     instruments.delta(&done);

@@ -6,14 +6,14 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tercet_common::{Database, Databases, Key, KeyFilter, PARTITIONS, PartitionId, Row, UnixMillis};
+use tercet_common::{Database, Databases, Key, KeyFilter, PartitionId, Row, UnixMillis};
 use tercet_coordinator::api::{
-    Accuracy, Busy, CurrentPage, DrainError, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage,
+    Accuracy, CurrentPage, DrainError, KeyCounts, KeyPage, Op, OpError, RowId, ScanFilter, ScanPage,
     WorkerReadError,
 };
 use tercet_coordinator::databases::numbering::CurrentNumbering;
@@ -26,9 +26,10 @@ use tercet_coordinator::transaction::{Intent, Locked, Need};
 use tercet_core::op::ReadLevel;
 use tercet_core::transactions::{Changes, Selection, Unapplied};
 use tercet_hub::Hub;
-use tokio::sync::oneshot;
 
-use super::{Cluster, TICK, scan};
+use super::Cluster;
+use crate::healing::shell::in_doubt;
+use crate::{TICK, scan};
 
 /// The implementation of the coordinator's engine traits that runs operations on a [`Cluster`] of
 /// real workers.
@@ -37,7 +38,7 @@ pub struct ClusterEngine(pub Arc<Cluster>);
 impl Operations for ClusterEngine {
     fn submit(&self, op: Op) {
         self.0.traffic.count(1);
-        self.0.start(op);
+        self.0.transactor.submit(op);
     }
 
     fn begin(
@@ -47,16 +48,11 @@ impl Operations for ClusterEngine {
         intent: Intent,
     ) -> BoxFuture<'static, Result<Locked, OpError>> {
         self.0.traffic.count(1);
-        let refusal = match self.0.serving(&keys) {
-            Ok(_) if self.0.load() >= self.0.config.operations_max => OpError::Busy(Busy::Operations),
-            Ok(_) => return self.0.begin(keys, need, intent),
-            Err(error) => error,
-        };
-        Box::pin(async { Err(refusal) })
+        self.0.transactor.begin(keys, need, intent)
     }
 
     fn are_in_memory(&self, keys: &[Key]) -> Vec<bool> {
-        self.0.are_in_memory(keys)
+        self.0.transactor.are_in_memory(keys)
     }
 
     fn count_squashed(&self, commands: usize) {
@@ -75,14 +71,11 @@ impl Values for ClusterEngine {
         range: Range<usize>,
     ) -> BoxFuture<'static, Result<Option<Bytes>, OpError>> {
         let cluster = self.0.clone();
-        Box::pin(async move { cluster.bytes(&row, range).await })
+        Box::pin(async move { cluster.bodies.bytes(&row, range).await })
     }
 
     fn remembers_absence(&self, key: &Key) -> bool {
-        let cell = self.0.cell_of(key.partition());
-        self.0
-            .serving([key])
-            .is_ok_and(|formed| formed.cells[cell].lock().is_some_and(|mut core| core.remembers_absence(key)))
+        self.0.cores.remembers_absence(key)
     }
 
     fn reclaim_pages(&self, key: Key) {
@@ -90,23 +83,14 @@ impl Values for ClusterEngine {
     }
 
     fn suspect(&self, key: Key) {
-        self.0.pages.pager.suspect(&key);
+        self.0.pages.pager().suspect(&key);
     }
 }
 
 impl Listings for ClusterEngine {
     fn scan(&self, from: RowId, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>> {
         let cluster = self.0.clone();
-        Box::pin(async move {
-            // The time comes first, so that the workers have every renewal up to it.
-            let now = UnixMillis::now();
-            // A search for expired keys need not wait: the next one finds the keys that only the
-            // log holds.
-            if filter.expired_by.is_none() {
-                cluster.transactor.applied().await?;
-            }
-            scan::scan(&cluster, from, filter, now).await
-        })
+        Box::pin(async move { scan::scan(&cluster.scans, from, filter).await })
     }
 
     fn keys(
@@ -116,7 +100,7 @@ impl Listings for ClusterEngine {
         filter: KeyFilter,
     ) -> BoxFuture<'static, Result<KeyPage, OpError>> {
         let cluster = self.0.clone();
-        Box::pin(async move { scan::listing::page(&cluster, from, limit, &filter).await })
+        Box::pin(async move { scan::listing::page(&cluster.scans, from, limit, &filter).await })
     }
 
     fn current_rows(
@@ -127,36 +111,31 @@ impl Listings for ClusterEngine {
         database: Database,
     ) -> BoxFuture<'static, Result<CurrentPage, OpError>> {
         let cluster = self.0.clone();
-        Box::pin(async move { scan::values::current_rows(&cluster, from, last, limit, database).await })
+        Box::pin(async move { scan::values::current_rows(&cluster.scans, from, last, limit, database).await })
     }
 
     fn fence(&self) -> BoxFuture<'static, Result<Fence, OpError>> {
         let cluster = self.0.clone();
-        Box::pin(async move { scan::fence::fence(&cluster).await })
+        Box::pin(async move { scan::fence::fence(&cluster.context, &cluster.workers, &cluster.cores).await })
     }
 
     fn count(&self, accuracy: Accuracy) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
         let cluster = self.0.clone();
-        Box::pin(async move { cluster.count(accuracy).await })
+        Box::pin(async move { cluster.census.count(&cluster.context, &cluster.scans, accuracy).await })
     }
 
     fn observe_expiry(&self) -> ExpiryTimes {
-        self.0.observe_expiry()
+        self.0.transactor.observe_expiry()
     }
 
     fn holder_times(&self, keys: &[Key]) -> Vec<Option<UnixMillis>> {
-        self.0.holder_times(keys)
+        self.0.transactor.holder_times(keys)
     }
 }
 
 impl Flushes for ClusterEngine {
     fn settle(&self, job: Settling) -> BoxFuture<'static, Result<(), OpError>> {
-        let cluster = self.0.clone();
-        Box::pin(async move {
-            cluster.serving([])?;
-            let settle = *cluster.healing.settle.get().ok_or(OpError::Unsettled)?;
-            settle(cluster, job).await
-        })
+        in_doubt::settle(self.0.healed.clone(), job)
     }
 
     fn unapplied(&self, databases: Databases) -> BoxFuture<'static, Result<Unapplied, OpError>> {
@@ -171,9 +150,17 @@ impl Flushes for ClusterEngine {
         Box::pin(async move { cluster.transactor.applied().await })
     }
 
+    /// Deletes all keys of database 0 by flushing every partition of the shard at once, with
+    /// transactions paused. After an error, some partitions may still hold their keys.
     fn flush(&self) -> BoxFuture<'static, Result<(), OpError>> {
         let cluster = self.0.clone();
-        Box::pin(async move { cluster.flush_all().await })
+        Box::pin(async move {
+            cluster.cores.serving([])?;
+            let paused = Arc::new(cluster.transactor.pause().await?);
+            let outcome = cluster.cores.flush_all(&paused)?.await;
+            cluster.census.emptied(Database::ZERO.into());
+            outcome
+        })
     }
 
     fn emptied(&self, databases: Databases) {
@@ -188,7 +175,7 @@ impl Flushes for ClusterEngine {
         level: ReadLevel,
     ) -> BoxFuture<'static, Result<ScanPage, OpError>> {
         let cluster = self.0.clone();
-        Box::pin(async move { scan::copies(&cluster, from, limit, databases, level).await })
+        Box::pin(async move { scan::copies(&cluster.scans, from, limit, databases, level).await })
     }
 }
 
@@ -201,17 +188,24 @@ impl Admin for ClusterEngine {
         database: Database,
     ) -> BoxFuture<'static, Result<ScanPage, WorkerReadError>> {
         let (cluster, worker) = (self.0.clone(), worker.to_owned());
-        Box::pin(async move { scan::worker_page(&cluster, worker, from, limit, database).await })
+        Box::pin(async move {
+            let page = scan::worker_page(&cluster.scans, &worker, from, limit, database).await?;
+            cluster
+                .bodies
+                .fill(page)
+                .await
+                .map_err(|error| WorkerReadError::Failed(worker, error.to_string()))
+        })
     }
 
     fn scrub(&self, partition: PartitionId) -> BoxFuture<'static, ScrubState> {
         let cluster = self.0.clone();
-        Box::pin(async move { cluster.scrub(partition).await })
+        Box::pin(async move { cluster.healed.scrub(partition).await })
     }
 
     fn drain(&self, worker: &str, leaving: bool) -> BoxFuture<'static, Result<(), DrainError>> {
         let (cluster, worker) = (self.0.clone(), worker.to_owned());
-        Box::pin(async move { cluster.healing.drain(worker, leaving).await })
+        Box::pin(async move { cluster.healing.drains.place(worker, leaving).await })
     }
 
     fn status(&self) -> ClusterStatus {
@@ -219,22 +213,36 @@ impl Admin for ClusterEngine {
     }
 
     fn inspect(&self) -> Option<Arc<dyn tercet_coordinator::inspect::Inspect>> {
-        Some(self.0.clone())
+        Some(self.0.inspector.clone())
     }
 
+    /// Waits until every replica has all writes that were accepted before the call. Returns `false`
+    /// if `timeout` passes first, or the cluster has not formed.
     fn copied(&self, timeout: Option<Duration>) -> BoxFuture<'static, bool> {
         let cluster = self.0.clone();
-        Box::pin(async move { cluster.copied(timeout).await })
+        Box::pin(async move {
+            let copied = async {
+                while cluster.transactor.applied().await.is_err() {
+                    tokio::time::sleep(TICK).await;
+                }
+                cluster.repairs.caught_up(&cluster.cores).await;
+            };
+            match timeout {
+                _ if !cluster.workers.is_formed() => false,
+                Some(timeout) => tokio::time::timeout(timeout, copied).await.is_ok(),
+                None => copied.map(|()| true).await,
+            }
+        })
     }
 }
 
 impl Properties for ClusterEngine {
     fn hub(&self) -> Hub {
-        self.0.hub.clone()
+        self.0.context.hub.clone()
     }
 
     fn numbering(&self) -> CurrentNumbering {
-        self.0.numbering.clone()
+        self.0.context.numbering.clone()
     }
 
     fn value_bytes_max(&self) -> usize {
@@ -243,61 +251,5 @@ impl Properties for ClusterEngine {
 
     fn databases(&self) -> u16 {
         self.0.config.databases
-    }
-}
-
-impl Cluster {
-    /// Waits until every replica has all writes that were accepted before the call. Returns `false`
-    /// if `timeout` passes first, or the cluster has not formed. Implements [`Admin::copied`].
-    async fn copied(&self, timeout: Option<Duration>) -> bool {
-        let Some(formed) = self.formed() else { return false };
-        let copied = async {
-            while self.transactor.applied().await.is_err() {
-                tokio::time::sleep(TICK).await;
-            }
-            let mut behind = formed.behind();
-            while !behind.is_empty() {
-                tokio::time::sleep(TICK).await;
-                // A replica that has caught up once has all the earlier writes.
-                let still = formed.behind();
-                behind.retain(|replica| still.contains(replica));
-            }
-        };
-        match timeout {
-            Some(timeout) => tokio::time::timeout(timeout, copied).await.is_ok(),
-            None => {
-                copied.await;
-                true
-            }
-        }
-    }
-
-    /// Deletes all keys of database 0 by flushing every partition of the shard at once, with
-    /// transactions paused. After an error, some partitions may still hold their keys.
-    async fn flush_all(&self) -> Result<(), OpError> {
-        let Some(formed) = self.formed() else { return Err(OpError::STARTING) };
-        let paused = Arc::new(self.transactor.pause().await?);
-        let mut answers = Vec::with_capacity(usize::from(PARTITIONS));
-        for cell in 0..formed.cells.len() {
-            self.with_core(formed, cell, |core| {
-                for id in self.partitions_of(cell) {
-                    let (tx, rx) = oneshot::channel();
-                    answers.push(rx);
-                    self.in_flight.fetch_add(1, Ordering::Relaxed);
-                    // The pause lasts until the last partition is done, even if the caller has
-                    // stopped waiting.
-                    let paused = paused.clone();
-                    core.flush(id, Box::new(move |result| drop((tx.send(result), paused))));
-                }
-            })
-            .ok_or(OpError::Uncertain)?;
-        }
-        let mut outcome = Ok(());
-        for answer in answers {
-            let result = answer.await.unwrap_or(Err(OpError::Uncertain));
-            outcome = outcome.and(result);
-        }
-        self.census.emptied(Database::ZERO.into());
-        outcome
     }
 }

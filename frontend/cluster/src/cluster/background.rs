@@ -13,9 +13,10 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::Cluster;
 use crate::healing::shell::{HEAD_START, changes};
 use crate::healing::sweeper;
-use crate::{Cluster, repair};
+use crate::health;
 
 const CLEANUP_RETRY: Duration = Duration::from_secs(1);
 
@@ -30,28 +31,39 @@ pub fn run<'a>(
     stopped: &'a CancellationToken,
 ) -> BoxFuture<'a, ()> {
     Box::pin(async move {
+        let Cluster { context, workers, cores, transactor, pages, scans, healed, .. } = &**cluster;
         let later = async {
             sleep(HEAD_START).await;
             tokio::join!(
-                sweeper::run(cluster, coordinator).boxed(),
-                cluster.run_census(),
+                sweeper::run(healed, scans, transactor, coordinator).boxed(),
+                cluster.census.run(context, scans),
                 coordinator.keep_reclaiming(),
                 async {
-                    let note = |outcome| cluster.hub.background().note("cleaning up an earlier log", outcome);
-                    while note(cluster.delete_old_log_parts(coordinator).await).is_none() {
+                    let note = |outcome| context.hub.background().note("cleaning up an earlier log", outcome);
+                    while note(transactor.delete_old_log_parts(coordinator).await).is_none() {
                         sleep(CLEANUP_RETRY).await;
                     }
                 },
             )
         };
         tokio::join!(
-            changes::run(cluster, ring, membership, tasks, stopped),
-            repair::run(cluster, coordinator.clone()),
-            cluster.run_sweeps(),
-            cluster.watch_damage(coordinator),
+            changes::run(cluster, healed, ring, membership, tasks, stopped),
+            cluster.repairs.run(workers, cores, context.hub.scheduler(), coordinator),
+            pages.run_sweeps(scans),
+            cluster.damaged.watch(context, pages.pager(), coordinator),
             later,
             cluster.run_upkeep(),
-            cluster.follow_disks(),
+            health::follow_disks(&cluster.membership, || cluster.refresh()),
         );
     })
+}
+
+impl Cluster {
+    /// Recovers the transaction log and runs transactions, for as long as it is polled. The cluster
+    /// must have formed.
+    pub(crate) async fn run_transactions(&self) {
+        // The first turn needs the workers' feature levels.
+        self.refresh();
+        self.transactor.run(&self.workers.features, |awaited| self.archive.hurry(awaited)).await;
+    }
 }
