@@ -1,6 +1,5 @@
 //! Connects the shipper, which writes the spool and the archive, to the transaction log and the keys.
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -58,17 +57,9 @@ impl Archive {
             tercet_common::value::record_long_edits();
         }
         let (context, workers, cores) = (context.clone(), workers.clone(), cores.clone());
-        let (transactor, scans, longest_retention) =
-            (transactor.clone(), scans.clone(), Duration::MAX.into());
-        Arc::new(Self {
-            context,
-            workers,
-            cores,
-            transactor,
-            scans,
-            shipper: OnceLock::new(),
-            longest_retention,
-        })
+        let (transactor, scans) = (transactor.clone(), scans.clone());
+        let (shipper, longest_retention) = (OnceLock::new(), Duration::MAX.into());
+        Arc::new(Self { context, workers, cores, transactor, scans, shipper, longest_retention })
     }
 
     /// Tells the shipper, if there is one, that a checkpoint waits for the spool. See [`Shipper::hurry`].
@@ -177,9 +168,7 @@ impl Source for ShardSource {
     }
 
     fn are_disks_short(&self) -> bool {
-        let archive = self.0.upgrade();
-        archive
-            .is_some_and(|archive| archive.context.hub.size_limit().are_disks_short.load(Ordering::Relaxed))
+        self.0.upgrade().is_some_and(|archive| archive.context.are_disks_short())
     }
 
     fn release(&self, upto: Position) {
@@ -197,12 +186,9 @@ impl Source for ShardSource {
             let archive = &self.archive()?;
             let group = archive.workers.group(key.partition()).ok_or(OpError::MOVING)?;
             let get = &ReplicaRequest::Get { epoch: group.epoch, key, digest: false };
-            let ask = |worker| async move {
-                (
-                    worker,
-                    archive.workers.ask(worker, get.clone(), archive.context.config.replica_timeout).await,
-                )
-            };
+            let timeout = archive.context.config.replica_timeout;
+            let ask =
+                |worker| async move { (worker, archive.workers.ask(worker, get.clone(), timeout).await) };
             let mut replies = FuturesUnordered::from_iter(group.everyone().into_iter().map(ask));
             let mut ballots = Vec::new();
             while let Some((worker, reply)) = replies.next().await {
@@ -237,8 +223,8 @@ impl Source for ShardSource {
         let limit = step.size(PAGE_KEYS);
         Box::pin(async move {
             let databases = Databases { first: Database::ZERO, last: Database::MEDIA_TYPES };
-            let page =
-                scan::copies(&self.archive()?.scans, from, limit, databases, ReadLevel::Quorum).await?;
+            let archive = self.archive()?;
+            let page = scan::copies(&archive.scans, from, limit, databases, ReadLevel::Quorum).await?;
             Ok((page.rows.into_iter().map(|row| row.key).collect(), page.next))
         })
     }

@@ -183,8 +183,8 @@ impl Cluster {
         self.census.inherit(counts);
     }
 
-    /// Takes and releases the lock of each of this shard's cores. If one is never released, this call blocks too, so that
-    /// the caller's check of progress does not take a stuck shard for a healthy one.
+    /// Takes and releases the lock of each of this shard's cores. If one is never released, this call blocks too, so
+    /// that the caller's check of progress does not take a stuck shard for a healthy one.
     pub fn check_cores(&self) {
         self.cores.iter().for_each(drop);
     }

@@ -1,6 +1,7 @@
 //! The facts and services that every part of a shard's engine may use.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use tercet_common::{Incarnation, Key, UnixMillis};
@@ -39,6 +40,11 @@ impl Context {
     /// The time by which clients' keys expire. Until the log is recovered, the cluster may be a follower.
     pub(crate) fn expiry_time(&self, now: UnixMillis) -> UnixMillis {
         if self.readiness.knows_layout() && !self.numbering.keeps_expired() { now } else { NO_EXPIRY }
+    }
+
+    /// Whether full disks have stopped writes, so that writers wait for the room of deleted values.
+    pub(crate) fn are_disks_short(&self) -> bool {
+        self.hub.size_limit().are_disks_short.load(Ordering::Relaxed)
     }
 
     /// Tells the search indexes and the followers that an in-doubt write of this stored key may take effect.

@@ -20,8 +20,7 @@ use tercet_common::body::INLINE_BYTES_MAX;
 use tercet_common::pages::Pager;
 use tercet_common::{Key, PartitionId, ReplicaReply, UnixMillis, time};
 use tercet_core::{
-    CallId, Completion, Core, Counts, Ended, FilterBudget, Lacking, Missed, Outgoing, Packing, SideEffects,
-    Transfer, Tuning, WorkerIx,
+    CallId, Core, FilterBudget, Lacking, Outbox, Outgoing, Packing, Transfer, Tuning, WorkerIx,
 };
 use tercet_links::link::MoreRequests;
 use tercet_os::fail_stop::or_abort;
@@ -53,22 +52,9 @@ pub(crate) trait Outputs: Send + Sync {
     fn parked(&self, keys: Vec<Key>);
     /// Starts the work on large values that a core has requested. It is called under the core's lock.
     fn start_jobs(&self, transfers: Vec<Transfer>, lacking: Vec<Lacking>, packings: Vec<Packing>);
-    /// Takes the results of one event, and must deliver its completions. It is called after the core is unlocked.
-    fn finished(&self, results: Results);
-}
-
-/// The results of one event of a core. See [`tercet_core::Outbox`].
-pub(crate) struct Results {
-    pub(crate) completions: Vec<Completion>,
-    /// The number of operations that are still under way, or `None` if there are no completions.
-    pub(crate) operations_left: Option<usize>,
-    pub(crate) ended: Vec<Ended>,
-    pub(crate) missed: Vec<(WorkerIx, Missed)>,
-    pub(crate) tombstones: Vec<Key>,
-    pub(crate) counts: Counts,
-    pub(crate) side_effects: SideEffects,
-    /// The time of the event, since the origin.
-    pub(crate) now: Duration,
+    /// Takes the results of the event at `now`, and must deliver its completions. If there are any, `operations_left`
+    /// are still under way. It is called after the core is unlocked.
+    fn finished(&self, results: Outbox, operations_left: Option<usize>, now: Duration);
 }
 
 /// The cores of a shard, each behind its own lock.
@@ -312,16 +298,11 @@ impl Cores {
         if !has_results {
             return drop(core);
         }
-        let (completions, ended, missed) =
-            (take(&mut out.completions), take(&mut out.ended), take(&mut out.missed));
-        let (counts, side_effects) = (take(&mut out.counts), take(&mut out.side_effects));
-        let tombstones = take(&mut out.tombstones);
+        let results = take(out);
         drop(core);
-        let operations_left = (!completions.is_empty()).then(|| self.load.completed(completions.len()));
-        let now = now - self.context.origin;
-        let results =
-            Results { completions, operations_left, ended, missed, tombstones, counts, side_effects, now };
-        outputs.finished(results);
+        let completed = results.completions.len();
+        let operations_left = (completed > 0).then(|| self.load.completed(completed));
+        outputs.finished(results, operations_left, now - self.context.origin);
     }
 
     /// Moves requests into the links' queues; a full queue is a refusal, which may make more requests.

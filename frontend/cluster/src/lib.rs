@@ -1,7 +1,8 @@
 //! Drives the cores of one shard over the links to the workers.
 //!
 //! [`Cluster`] builds the parts below and passes events between them. Each part keeps its state private, and uses only
-//! parts in the lines above its own. What it has to tell a later part, it tells through the `Cluster`.
+//! parts in the lines above its own. The cores reach the later parts through the `Cluster`. So does `healing`, which
+//! hands it each new ring configuration.
 //!
 //! ```text
 //! context      the shard's settings and identity, and whether it may serve (`readiness`)

@@ -161,9 +161,6 @@ impl RepairQueue {
     }
 
     pub fn add(&self, missed: Vec<(WorkerIx, Missed)>) {
-        if missed.is_empty() {
-            return;
-        }
         let queues = self.0.read();
         for (worker, missed) in missed {
             let Some(queue) = queues.get(usize::from(worker)) else { continue };

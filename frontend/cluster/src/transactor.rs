@@ -36,6 +36,9 @@ const PAGE_KEYS: usize = 1_000;
 /// The most keys that are looked up for a search before the transactions' mutex is released.
 const LOOKUPS_AT_ONCE: usize = 512;
 
+/// The wait for a transaction's locks.
+type Locking = BoxFuture<'static, Result<Locked, OpError>>;
+
 /// The way into the task. Every event belongs to a command or an operation that is under way, so
 /// their limits bound the queue.
 #[derive(Clone)]
@@ -281,12 +284,7 @@ impl Transactor {
     }
 
     /// Begins a client's transaction, unless the shard does not serve its keys or has too much under way.
-    pub(super) fn begin(
-        self: &Arc<Self>,
-        keys: Vec<Key>,
-        need: Need,
-        intent: Intent,
-    ) -> BoxFuture<'static, Result<Locked, OpError>> {
+    pub(super) fn begin(self: &Arc<Self>, keys: Vec<Key>, need: Need, intent: Intent) -> Locking {
         let refusal = match self.cores.serving(&keys) {
             Ok(()) if self.cores.load.total() >= self.context.config.operations_max => {
                 OpError::Busy(Busy::Operations)
@@ -297,12 +295,7 @@ impl Transactor {
         Box::pin(async { Err(refusal) })
     }
 
-    fn lock(
-        self: &Arc<Self>,
-        keys: Vec<Key>,
-        need: Need,
-        intent: Intent,
-    ) -> BoxFuture<'static, Result<Locked, OpError>> {
+    fn lock(self: &Arc<Self>, keys: Vec<Key>, need: Need, intent: Intent) -> Locking {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let this = self.clone();
         locking::begin(id, keys, need, intent, move |event| this.handle(event))

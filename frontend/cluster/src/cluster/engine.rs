@@ -31,6 +31,8 @@ use super::Cluster;
 use crate::healing::shell::in_doubt;
 use crate::{TICK, scan};
 
+type Answer<T> = BoxFuture<'static, Result<T, OpError>>;
+
 /// The implementation of the coordinator's engine traits that runs operations on a [`Cluster`] of
 /// real workers.
 pub struct ClusterEngine(pub Arc<Cluster>);
@@ -41,12 +43,7 @@ impl Operations for ClusterEngine {
         self.0.transactor.submit(op);
     }
 
-    fn begin(
-        &self,
-        keys: Vec<Key>,
-        need: Need,
-        intent: Intent,
-    ) -> BoxFuture<'static, Result<Locked, OpError>> {
+    fn begin(&self, keys: Vec<Key>, need: Need, intent: Intent) -> Answer<Locked> {
         self.0.traffic.count(1);
         self.0.transactor.begin(keys, need, intent)
     }
@@ -65,11 +62,7 @@ impl Operations for ClusterEngine {
 }
 
 impl Values for ClusterEngine {
-    fn bytes(
-        &self,
-        row: Arc<Row>,
-        range: Range<usize>,
-    ) -> BoxFuture<'static, Result<Option<Bytes>, OpError>> {
+    fn bytes(&self, row: Arc<Row>, range: Range<usize>) -> Answer<Option<Bytes>> {
         let cluster = self.0.clone();
         Box::pin(async move { cluster.bodies.bytes(&row, range).await })
     }
@@ -88,17 +81,12 @@ impl Values for ClusterEngine {
 }
 
 impl Listings for ClusterEngine {
-    fn scan(&self, from: RowId, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>> {
+    fn scan(&self, from: RowId, filter: ScanFilter) -> Answer<ScanPage> {
         let cluster = self.0.clone();
         Box::pin(async move { scan::scan(&cluster.scans, from, filter).await })
     }
 
-    fn keys(
-        &self,
-        from: RowId,
-        limit: usize,
-        filter: KeyFilter,
-    ) -> BoxFuture<'static, Result<KeyPage, OpError>> {
+    fn keys(&self, from: RowId, limit: usize, filter: KeyFilter) -> Answer<KeyPage> {
         let cluster = self.0.clone();
         Box::pin(async move { scan::listing::page(&cluster.scans, from, limit, &filter).await })
     }
@@ -109,17 +97,17 @@ impl Listings for ClusterEngine {
         last: PartitionId,
         limit: usize,
         database: Database,
-    ) -> BoxFuture<'static, Result<CurrentPage, OpError>> {
+    ) -> Answer<CurrentPage> {
         let cluster = self.0.clone();
         Box::pin(async move { scan::values::current_rows(&cluster.scans, from, last, limit, database).await })
     }
 
-    fn fence(&self) -> BoxFuture<'static, Result<Fence, OpError>> {
+    fn fence(&self) -> Answer<Fence> {
         let cluster = self.0.clone();
         Box::pin(async move { scan::fence::fence(&cluster.context, &cluster.workers, &cluster.cores).await })
     }
 
-    fn count(&self, accuracy: Accuracy) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
+    fn count(&self, accuracy: Accuracy) -> Answer<KeyCounts> {
         let cluster = self.0.clone();
         Box::pin(async move { cluster.census.count(&cluster.context, &cluster.scans, accuracy).await })
     }
@@ -134,25 +122,24 @@ impl Listings for ClusterEngine {
 }
 
 impl Flushes for ClusterEngine {
-    fn settle(&self, job: Settling) -> BoxFuture<'static, Result<(), OpError>> {
+    fn settle(&self, job: Settling) -> Answer<()> {
         in_doubt::settle(self.0.healed.clone(), job)
     }
 
-    fn unapplied(&self, databases: Databases) -> BoxFuture<'static, Result<Unapplied, OpError>> {
+    fn unapplied(&self, databases: Databases) -> Answer<Unapplied> {
         let cluster = self.0.clone();
-        Box::pin(
-            async move { cluster.transactor.unapplied(Selection::all(Changes::Unapplied, databases)).await },
-        )
+        let selection = Selection::all(Changes::Unapplied, databases);
+        Box::pin(async move { cluster.transactor.unapplied(selection).await })
     }
 
-    fn checkpoint(&self) -> BoxFuture<'static, Result<(), OpError>> {
+    fn checkpoint(&self) -> Answer<()> {
         let cluster = self.0.clone();
         Box::pin(async move { cluster.transactor.applied().await })
     }
 
     /// Deletes all keys of database 0 by flushing every partition of the shard at once, with
     /// transactions paused. After an error, some partitions may still hold their keys.
-    fn flush(&self) -> BoxFuture<'static, Result<(), OpError>> {
+    fn flush(&self) -> Answer<()> {
         let cluster = self.0.clone();
         Box::pin(async move {
             cluster.cores.serving([])?;
@@ -167,13 +154,7 @@ impl Flushes for ClusterEngine {
         self.0.census.emptied(databases);
     }
 
-    fn copies(
-        &self,
-        from: RowId,
-        limit: usize,
-        databases: Databases,
-        level: ReadLevel,
-    ) -> BoxFuture<'static, Result<ScanPage, OpError>> {
+    fn copies(&self, from: RowId, limit: usize, databases: Databases, level: ReadLevel) -> Answer<ScanPage> {
         let cluster = self.0.clone();
         Box::pin(async move { scan::copies(&cluster.scans, from, limit, databases, level).await })
     }
@@ -190,11 +171,8 @@ impl Admin for ClusterEngine {
         let (cluster, worker) = (self.0.clone(), worker.to_owned());
         Box::pin(async move {
             let page = scan::worker_page(&cluster.scans, &worker, from, limit, database).await?;
-            cluster
-                .bodies
-                .fill(page)
-                .await
-                .map_err(|error| WorkerReadError::Failed(worker, error.to_string()))
+            let failed = |error: OpError| WorkerReadError::Failed(worker, error.to_string());
+            cluster.bodies.fill(page).await.map_err(failed)
         })
     }
 

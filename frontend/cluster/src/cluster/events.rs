@@ -1,15 +1,17 @@
 //! Passes the events of the links to the cores, and the outputs of the cores to the other parts.
 
+use std::time::Duration;
+
 use smallvec::SmallVec;
 use tercet_common::sync::HighWaterMark;
 use tercet_common::{Key, ReplicaReply};
 use tercet_coordinator::databases::numbering::Layout;
-use tercet_core::{CallOutcome, Completion, Lacking, Packing, SideEffects, Transfer, WorkerIx};
+use tercet_core::{CallOutcome, Completion, Lacking, Outbox, Packing, SideEffects, Transfer, WorkerIx};
 use tercet_links::link::Events;
 
 use super::Cluster;
 use crate::context::Context;
-use crate::cores::{Outputs, Results};
+use crate::cores::Outputs;
 
 impl Events for Cluster {
     fn replies(&self, worker: WorkerIx, mut replies: Vec<(u64, ReplicaReply)>) {
@@ -50,13 +52,13 @@ impl Outputs for Cluster {
         self.bodies.start(transfers, lacking);
     }
 
-    fn finished(&self, results: Results) {
+    fn finished(&self, results: Outbox, operations_left: Option<usize>, now: Duration) {
         if !results.tombstones.is_empty() {
             self.inspector.remember_names(&results.tombstones);
             self.healing.deletions.deleted(&results.tombstones);
         }
-        self.account(&results);
-        let Results { completions, missed, side_effects, .. } = results;
+        self.account(&results, operations_left, now);
+        let Outbox { completions, missed, side_effects, .. } = results;
         if !missed.is_empty() {
             let workers: SmallVec<[WorkerIx; 4]> = missed.iter().map(|(worker, _)| *worker).collect();
             // Queue it first, so that healing never hears of a miss that the queue does not have
@@ -72,8 +74,9 @@ impl Outputs for Cluster {
 
 impl Cluster {
     /// Tells the parts that count operations and calls of the results of one event.
-    fn account(&self, Results { completions, operations_left, ended, counts, now, .. }: &Results) {
-        if let Some(left) = *operations_left {
+    fn account(&self, results: &Outbox, operations_left: Option<usize>, now: Duration) {
+        let Outbox { completions, ended, counts, .. } = results;
+        if let Some(left) = operations_left {
             let has_succeeded = |done: &Completion| {
                 matches!(
                     done,
@@ -86,10 +89,10 @@ impl Cluster {
             let is_write =
                 |done: &&Completion| matches!(done, Completion::Write { .. } | Completion::Flush { .. });
             self.census.wrote(completions.iter().filter(is_write).count() as u64 + counts.expired);
-            self.instruments.completions(completions, *now, left);
+            self.instruments.completions(completions, now, left);
         }
         self.instruments.calls(ended);
-        self.healing.time_calls(ended, *now);
+        self.healing.time_calls(ended, now);
         self.traffic.count_expired(counts.expired);
         self.healing.deletions.count_expiries(counts);
         self.instruments.counts(counts);

@@ -25,92 +25,89 @@ const SYMPTOM_AGE_MAX: Duration = Duration::from_secs(6);
 
 impl Cluster {
     pub fn status(&self) -> ClusterStatus {
-        status(self)
-    }
-}
-
-fn status(cluster: &Cluster) -> ClusterStatus {
-    let (context, ring) = (&cluster.context, cluster.workers.ring());
-    let mut members = cluster.membership.members_now();
-    members.workers.retain(|worker| !worker.is_removed);
-    let mut workers: Vec<WorkerStatus> = members
-        .workers
-        .iter()
-        .map(|it| worker(it.clone(), cluster.membership.clock_skew_of(&it.id)))
-        .collect();
-    let mut survey = Survey::default();
-    if let Some(ring) = &ring {
-        survey = Survey::of(ring, &cluster.cores);
-        let damage = |member: &Member| members.get(&member.id)?.seen.as_ref()?.report.damage;
-        let damage: Vec<_> = ring.config.members.iter().map(damage).collect();
-        if damage.iter().flatten().any(|damage| damage.partitions() > 0) {
-            let is_damaged = |ix: usize, id| damage[ix].is_some_and(|damage| damage.is_in(id));
-            survey.add_damage(&ring.config, &ring.up(), is_damaged);
-        }
-        let works =
-            |member: &Member| members.get(&member.id)?.seen.as_ref().map(|seen| !seen.report.work_fails);
-        if ring.config.members.iter().any(|member| works(member) == Some(false)) {
-            let up = ring.config.members.iter().zip(ring.up());
-            let writing: Vec<_> = up.map(|(member, is_up)| is_up && works(member) == Some(true)).collect();
-            survey.add_failed_writes(Survey::count(&ring.config, &writing));
-        }
-        let ownership = ring.config.ownership();
-        for worker in &mut workers {
-            let Some(member) = ring.config.index_of(&worker.id) else { continue };
-            let link = &ring.links[member];
-            worker.link_error = link.error();
-            worker.breaker = match link.breaker_state() {
-                _ if !link.is_connected() => Breaker::Disconnected,
-                BreakerState::Closed => Breaker::Closed,
-                BreakerState::Open => Breaker::Open,
-                BreakerState::HalfOpen => Breaker::HalfOpen,
-            };
-            if worker.role == Role::Member && ring.config.members[member].leaving {
-                worker.role = Role::Leaving;
+        let (context, ring) = (&self.context, self.workers.ring());
+        let mut members = self.membership.members_now();
+        members.workers.retain(|worker| !worker.is_removed);
+        let mut workers: Vec<WorkerStatus> = members
+            .workers
+            .iter()
+            .map(|it| worker(it.clone(), self.membership.clock_skew_of(&it.id)))
+            .collect();
+        let mut survey = Survey::default();
+        if let Some(ring) = &ring {
+            survey = Survey::of(ring, &self.cores);
+            let damage = |member: &Member| members.get(&member.id)?.seen.as_ref()?.report.damage;
+            let damage: Vec<_> = ring.config.members.iter().map(damage).collect();
+            if damage.iter().flatten().any(|damage| damage.partitions() > 0) {
+                let is_damaged = |ix: usize, id| damage[ix].is_some_and(|damage| damage.is_in(id));
+                survey.add_damage(&ring.config, &ring.up(), is_damaged);
             }
-            // Copies are placed by the ring's zone, whatever the worker reports.
-            worker.zone.clone_from(&ring.config.members[member].zone);
-            worker.partitions = ownership[member].replicas;
-            worker.primary_partitions = ownership[member].primaries;
+            let works =
+                |member: &Member| members.get(&member.id)?.seen.as_ref().map(|seen| !seen.report.work_fails);
+            if ring.config.members.iter().any(|member| works(member) == Some(false)) {
+                let up = ring.config.members.iter().zip(ring.up());
+                let writing: Vec<_> =
+                    up.map(|(member, is_up)| is_up && works(member) == Some(true)).collect();
+                survey.add_failed_writes(Survey::count(&ring.config, &writing));
+            }
+            let ownership = ring.config.ownership();
+            for worker in &mut workers {
+                let Some(member) = ring.config.index_of(&worker.id) else { continue };
+                let link = &ring.links[member];
+                worker.link_error = link.error();
+                worker.breaker = match link.breaker_state() {
+                    _ if !link.is_connected() => Breaker::Disconnected,
+                    BreakerState::Closed => Breaker::Closed,
+                    BreakerState::Open => Breaker::Open,
+                    BreakerState::HalfOpen => Breaker::HalfOpen,
+                };
+                if worker.role == Role::Member && ring.config.members[member].leaving {
+                    worker.role = Role::Leaving;
+                }
+                // Copies are placed by the ring's zone, whatever the worker reports.
+                worker.zone.clone_from(&ring.config.members[member].zone);
+                worker.partitions = ownership[member].replicas;
+                worker.primary_partitions = ownership[member].primaries;
+            }
         }
-    }
-    let config = ring.as_ref().map(|ring| &ring.config);
-    let (ring_status, healing) = cluster.healing.progress.status();
-    let stall = cluster.traffic.is_stalled().then(|| {
-        format!(
-            "commands on slots {} wait, and none has succeeded for {:?}",
-            cluster.partitions, cluster.config.slow_timeout
-        )
-    });
-    ClusterStatus {
-        cluster_id: cluster.config.cluster_id.clone(),
-        identity: config.and_then(|config| Some(config.identity?.to_string())),
-        refused_workers: cluster.membership.refused_workers(),
-        ready: context.readiness.is_serving() && survey.partitions.unavailable == 0 && stall.is_none(),
-        stalls: stall.into_iter().collect(),
-        symptoms: members.workers.iter().flat_map(symptoms).collect(),
-        jobs: Some(jobs(cluster, &members)),
-        conditions: None,
-        epoch: config.map_or(0, |config| config.epoch.0),
-        incarnation: format!("{:016x}", context.me.0),
-        uptime_seconds: context.origin.elapsed().as_secs(),
-        expired_keys: cluster.traffic.expired_keys(),
-        replicas: config.map_or(tercet_ring::ring::REPLICAS, |config| config.replicas),
-        workers,
-        partitions: survey.partitions,
-        ring: ring_status,
-        healing,
-        next_failure: survey.next_failure,
-        frontends: Vec::new(),
-        loads: Vec::from_iter(shard_load(cluster)),
-        pressure: Vec::new(),
-        replication: Default::default(),
-        damaged: cluster.damaged.status(context),
-        indexes: context.hub.changes().index_statuses(cluster.partitions),
-        archive: cluster.archive.status(),
-        start_obstacles: (cluster.membership.membership().obstacle().into_iter())
-            .chain(ring.iter().flat_map(|ring| start_obstacles(cluster, ring)))
-            .collect(),
+        let config = ring.as_ref().map(|ring| &ring.config);
+        let (ring_status, healing) = self.healing.progress.status();
+        let stall = self.traffic.is_stalled().then(|| {
+            format!(
+                "commands on slots {} wait, and none has succeeded for {:?}",
+                self.partitions, self.config.slow_timeout
+            )
+        });
+        let mut obstacles = Vec::from_iter(self.membership.membership().obstacle());
+        obstacles.extend(ring.iter().flat_map(|ring| start_obstacles(self, ring)));
+        ClusterStatus {
+            cluster_id: self.config.cluster_id.clone(),
+            identity: config.and_then(|config| Some(config.identity?.to_string())),
+            refused_workers: self.membership.refused_workers(),
+            ready: context.readiness.is_serving() && survey.partitions.unavailable == 0 && stall.is_none(),
+            stalls: stall.into_iter().collect(),
+            symptoms: members.workers.iter().flat_map(symptoms).collect(),
+            jobs: Some(jobs(self, &members)),
+            conditions: None,
+            epoch: config.map_or(0, |config| config.epoch.0),
+            incarnation: format!("{:016x}", context.me.0),
+            uptime_seconds: context.origin.elapsed().as_secs(),
+            expired_keys: self.traffic.expired_keys(),
+            replicas: config.map_or(tercet_ring::ring::REPLICAS, |config| config.replicas),
+            workers,
+            partitions: survey.partitions,
+            ring: ring_status,
+            healing,
+            next_failure: survey.next_failure,
+            frontends: Vec::new(),
+            loads: Vec::from_iter(shard_load(self)),
+            pressure: Vec::new(),
+            replication: Default::default(),
+            damaged: self.damaged.status(context),
+            indexes: context.hub.changes().index_statuses(self.partitions),
+            archive: self.archive.status(),
+            start_obstacles: obstacles,
+        }
     }
 }
 

@@ -3,6 +3,7 @@ use futures_util::FutureExt;
 use tercet_common::Database;
 use tercet_common::pages::Source;
 use tercet_coordinator::api::{Loading, OpError, ReadLevel, ReadOp};
+use tercet_core::Completion;
 
 use super::*;
 use crate::workers::tests::config;
@@ -15,7 +16,7 @@ impl Outputs for Delivery {
 
     fn start_jobs(&self, _: Vec<Transfer>, _: Vec<Lacking>, _: Vec<Packing>) {}
 
-    fn finished(&self, results: Results) {
+    fn finished(&self, results: Outbox, _: Option<usize>, _: Duration) {
         results.completions.into_iter().for_each(Completion::deliver);
     }
 }

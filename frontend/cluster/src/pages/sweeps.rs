@@ -5,7 +5,6 @@
 //! such garbage, every round has one, and they grow. While full disks stop writes, every round has the largest one.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures_util::future::{join_all, try_join_all};
@@ -55,7 +54,7 @@ impl Pages {
         let mut doublings = 0;
         for round in 1.. {
             sleep(ROUND_INTERVAL).await;
-            if self.is_room_awaited() {
+            if self.context.are_disks_short() {
                 doublings = DOUBLINGS_MAX;
             }
             let began = Instant::now();
@@ -90,16 +89,12 @@ impl Pages {
         }
     }
 
-    /// Whether full disks have stopped writes, so that writers wait for the room of deleted values.
-    fn is_room_awaited(&self) -> bool {
-        self.context.hub.size_limit().are_disks_short.load(Ordering::Relaxed)
-    }
-
     /// Waits for the next step of the search for garbage that `began` at this time. Deleting it takes no steps, because
     /// that must keep up with the writers.
     async fn search_step(&self, began: Instant) -> Step {
         let overtime = began.elapsed().saturating_sub(SLOW_SEARCH).div_duration_f64(SEARCH_OVERTIME_MAX);
-        self.context.report(Job::PageSearch, Backlog::urgent(overtime.max(self.is_room_awaited().into())));
+        self.context
+            .report(Job::PageSearch, Backlog::urgent(overtime.max(self.context.are_disks_short().into())));
         self.context.hub.scheduler().step(Job::PageSearch).await
     }
 

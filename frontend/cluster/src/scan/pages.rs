@@ -117,11 +117,16 @@ impl RingState {
 /// Returns whether the flagged workers include a quorum of each of `partitions`. `workers` has one
 /// flag for each member of the ring.
 fn covers(ring: &RingState, partitions: Partitions, workers: &[bool]) -> bool {
+    let has_quorum = |id| is_quorum(ring.config.assignment(id), |member| workers[member]);
+    !workers.contains(&false) || partitions.iter().all(has_quorum)
+}
+
+/// Returns whether the members for which `counts` holds are a majority of a partition's replicas, and during a ring
+/// change also of its next replicas.
+pub(super) fn is_quorum(row: &Assignment, counts: impl Fn(usize) -> bool) -> bool {
     let has_majority =
-        |set: &[u16]| set.iter().filter(|ix| workers[usize::from(**ix)]).count() >= majority(set.len());
-    let mut rows = partitions.iter().map(|id| ring.config.assignment(id));
-    !workers.contains(&false)
-        || rows.all(|row| has_majority(&row.replicas) && row.next.as_deref().is_none_or(has_majority))
+        |set: &[u16]| set.iter().filter(|ix| counts(usize::from(**ix))).count() >= majority(set.len());
+    has_majority(&row.replicas) && row.next.as_deref().is_none_or(has_majority)
 }
 
 fn holes_of(reply: &v1::ScanReply) -> Result<Vec<(PartitionId, Holes)>, String> {

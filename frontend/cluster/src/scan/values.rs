@@ -7,7 +7,6 @@ use tercet_common::{Database, PartitionId, UnixMillis};
 use tercet_coordinator::api::{CurrentPage, OpError, RowId, ScanPage};
 use tercet_core::transactions::{Changes, Selection, Unapplied};
 use tercet_proto::v1;
-use tercet_ring::quorum::majority;
 use tercet_ring::{Assignment, Partitions};
 
 use super::PAGE_ROWS_MAX;
@@ -94,14 +93,8 @@ fn merge<'a>(
     let mut keys = Vec::new();
     for copies in copies.chunk_by(|one, other| one.0 == other.0) {
         let (id, _, key, row) = &copies[0];
-        let has_majority = |set: &[u16]| {
-            let holds =
-                |member: &&u16| copies.iter().any(|(_, voter, ..)| *voter == Some(usize::from(**member)));
-            set.iter().filter(holds).count() >= majority(set.len())
-        };
-        let Assignment { replicas, next: joining, .. } = assignment(id.partition);
-        let is_chosen = has_majority(replicas)
-            && joining.as_deref().is_none_or(has_majority)
+        let holds = |member| copies.iter().any(|(_, voter, ..)| *voter == Some(member));
+        let is_chosen = pages::is_quorum(assignment(id.partition), holds)
             && copies.iter().all(|(.., other)| other == row);
         let is_taken = is_chosen || mutants::on(Mutant::SnapshotTrustsOne);
         keys.push((key.clone(), row.as_ref().filter(|_| is_taken).cloned()));

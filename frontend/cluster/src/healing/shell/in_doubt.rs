@@ -12,6 +12,7 @@ use futures_util::{StreamExt, stream};
 use tercet_common::PartitionId;
 use tercet_coordinator::OpError;
 use tercet_coordinator::engine::Settling;
+use tercet_core::Core;
 use tercet_healing::compare::Compared;
 use tercet_healing::in_doubt;
 use tercet_healing::instruments::Instruments;
@@ -26,8 +27,8 @@ use super::peers::TaskPeers;
 const PARTITIONS_AT_ONCE: usize = 8;
 const ROUND_PAUSE: Duration = Duration::from_secs(2);
 
-/// Starts the background search for in-doubt writes
-/// if there is only one shard. Dropping the returned set stops the search.
+/// Starts the background search for in-doubt writes if there is only one shard. Dropping the returned set
+/// stops the search.
 pub(super) fn start(shard: &Arc<HealedShard>) -> JoinSet<()> {
     let mut background = JoinSet::new();
     if compares_ahead(shard) {
@@ -67,9 +68,8 @@ async fn keep_comparing(shard: Arc<HealedShard>) {
     tokio::time::sleep(super::HEAD_START).await;
     loop {
         let mut unknown = Vec::new();
-        shard
-            .cores
-            .with_partitions(&all, |core, id| unknown.extend(core.in_doubt(id).is_none().then_some(id)));
+        let note = |core: &mut Core, id| unknown.extend(core.in_doubt(id).is_none().then_some(id));
+        shard.cores.with_partitions(&all, note);
         stream::iter((0..unknown.len()).rev().zip(unknown))
             .for_each_concurrent(PARTITIONS_AT_ONCE, compare)
             .await;

@@ -1,8 +1,8 @@
 //! Implements healing's [`Peers`] and [`Owner`] traits over the real links.
 //!
 //! Every request has a deadline. If a worker refuses a row because it lacks the body, it is sent the body and then the
-//! request again. A task runs in the steps that the scheduler gives to its job. To the procedures, the wait for a step is
-//! just a slow network.
+//! request again. A task runs in the steps that the scheduler gives to its job. To the procedures, the wait for a step
+//! is just a slow network.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

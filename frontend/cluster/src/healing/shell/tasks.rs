@@ -9,7 +9,7 @@ use tercet_common::sync::PeerProgress;
 use tercet_common::{Epoch, PARTITIONS, PartitionId, SyncRequest, UnixMillis};
 use tercet_coordinator::scrub::Findings;
 use tercet_coordinator::status::HealingStatus;
-use tercet_core::{WorkerIx, put_life};
+use tercet_core::{Group, WorkerIx, put_life};
 use tercet_healing::absences::{Absences, Compare, Presence};
 use tercet_healing::collect::{self, Collected};
 use tercet_healing::compare::{self, Compared};
@@ -60,8 +60,8 @@ pub(super) struct Tasks {
     /// Whether this frontend has at some time owned all partitions, so that no further put of an earlier frontend
     /// can be chosen.
     pub(super) owned_all: bool,
-    running: JoinSet<Finished>,
-    /// Running tasks by tokio id, to identify one that panics.
+    running: JoinSet<Outcome>,
+    /// Running tasks by tokio id, to identify one that ends or panics.
     names: HashMap<tokio::task::Id, Task>,
     began: Instant,
     /// The copies that were scheduled for the current ring change. Those that are done are also in `copied`.
@@ -80,6 +80,9 @@ pub(super) struct Finished {
     outcome: Result<(), HealError>,
     found: Found,
 }
+
+/// How a task has ended, and what it has found.
+type Outcome = (Result<(), HealError>, Found);
 
 enum Found {
     /// The task was a copy, made in this joint epoch.
@@ -109,11 +112,8 @@ impl Tasks {
         let config = &shard.context.config;
         let put_life = put_life(config.replica_timeout, config.slow_timeout);
         // With several shards, reports of the writes that a worker has missed elsewhere arrive with a delay.
-        let delay = if shard.context.partitions == Partitions::ALL {
-            Duration::ZERO
-        } else {
-            config.heartbeat_timeout
-        };
+        let is_only = shard.context.partitions == Partitions::ALL;
+        let delay = if is_only { Duration::ZERO } else { config.heartbeat_timeout };
         let positions = Positions::new(put_life + delay, config.heartbeat_timeout);
         let tuning = tuning_of(shard.context.partitions);
         Self {
@@ -308,10 +308,8 @@ impl Tasks {
         }
         let behind =
             self.workers.iter().filter(|worker| !self.owned_all || !self.positions.is_whole(**worker));
-        ShardHealing {
-            copied,
-            behind: behind.filter_map(|worker| self.shard.workers.roster.id_of(*worker)).collect(),
-        }
+        let behind = behind.filter_map(|worker| self.shard.workers.roster.id_of(*worker)).collect();
+        ShardHealing { copied, behind }
     }
 
     /// Sends each worker the positions in its peers' journals that it is confirmed to have reached, for it to store.
@@ -347,23 +345,16 @@ impl Tasks {
         while let Some(task) = self.schedule.next(now, |worker| usable.contains(&worker)) {
             let (peers, instruments) =
                 (TaskPeers::new(&self.shard, Some(job_of(task.kind))), self.instruments.clone());
-            match task.work {
-                Work::Copy { partition, joining } => {
-                    let run = run_copy(peers, instruments, task.clone(), partition, joining);
-                    self.run(task, run);
-                }
-                Work::Compare { partition } => {
-                    let run = run_compare(peers, instruments, task.clone(), partition);
-                    self.run(task, run);
-                }
+            let run = match task.work {
+                Work::Copy { partition, joining } => run_copy(peers, instruments, partition, joining).boxed(),
+                Work::Compare { partition } => run_compare(peers, instruments, partition).boxed(),
                 Work::Collect { partition } => {
                     let selection = self.shard.healing.deletions.tombstones.lock().take(partition);
-                    let run = run_collect(peers, instruments, task.clone(), partition, selection);
-                    self.run(task, run);
+                    run_collect(peers, instruments, partition, selection).boxed()
                 }
                 Work::Scrub { partition } => {
                     self.shard.healing.scrubs.began(partition);
-                    self.run(task.clone(), run_scrub(peers, task, partition));
+                    run_scrub(peers, partition).boxed()
                 }
                 Work::Delta => {
                     let is_due = |worker: &WorkerIx| self.positions.is_due(*worker, now);
@@ -381,41 +372,27 @@ impl Tasks {
                         journal_seq: seen.journal_seq,
                     };
                     let job = DeltaJob { partitions, left_out, targets, peers: seen.map(peer).collect() };
-                    let run = run_delta(peers, instruments, task.clone(), job);
-                    self.run(task, run);
+                    run_delta(peers, instruments, job).boxed()
                 }
-            }
+            };
+            self.names.insert(self.running.spawn(run).id(), task);
         }
-    }
-
-    fn run(&mut self, task: Task, run: impl Future<Output = Finished> + Send + 'static) {
-        let name = self.running.spawn(run.boxed()).id();
-        self.names.insert(name, task);
     }
 
     /// Waits for a task to end, or forever if none is running. Cancel-safe.
     pub(super) async fn finished(&mut self) -> Option<Finished> {
         let Some(ended) = self.running.join_next_with_id().await else { return std::future::pending().await };
-        match ended {
-            Ok((name, finished)) => {
-                self.names.remove(&name);
-                Some(finished)
-            }
-            Err(error) => {
-                tracing::error!(%error, "a healing task has panicked; it will be tried again");
-                let task = self.names.remove(&error.id())?;
-                let outcome = Err(HealError::Panicked);
-                Some(Finished { task, outcome, found: Found::Nothing })
-            }
-        }
+        let (name, (outcome, found)) = ended.unwrap_or_else(|error| {
+            tracing::error!(%error, "a healing task has panicked; it will be tried again");
+            (error.id(), (Err(HealError::Panicked), Found::Nothing))
+        });
+        Some(Finished { task: self.names.remove(&name)?, outcome, found })
     }
 
     pub(super) fn ended(&mut self, Finished { task, outcome, found }: Finished) {
         let (now, kind, began) = (self.now(), task.kind, task.began);
-        let error = outcome
-            .as_ref()
-            .err()
-            .map(|error| error.describe(|worker| self.shard.workers.roster.id_of(worker)));
+        let id_of = |worker| self.shard.workers.roster.id_of(worker);
+        let error = outcome.as_ref().err().map(|error| error.describe(id_of));
         if let Some(error) = &error {
             tracing::debug!(kind = kind.name(), work = ?task.work, %error, "a healing task failed; will try again");
         }
@@ -495,18 +472,15 @@ impl Tasks {
 async fn run_copy(
     peers: TaskPeers,
     instruments: Arc<Instruments>,
-    task: Task,
     partition: PartitionId,
     joining: WorkerIx,
-) -> Finished {
+) -> Outcome {
     let shard = &peers.shard;
-    let moved = |task| Finished { task, outcome: Err(HealError::Moved), found: Found::Nothing };
-    let Some(group) = shard.workers.group(partition).filter(|group| group.is_joint()) else {
-        return moved(task);
+    let is_joining =
+        |group: &Group| group.is_joint() && group.contains(joining) && !group.replicas.contains(&joining);
+    let Some(group) = shard.workers.group(partition).filter(is_joining) else {
+        return (Err(HealError::Moved), Found::Nothing);
     };
-    if group.replicas.contains(&joining) || !group.contains(joining) {
-        return moved(task);
-    }
     let (up, down): (Vec<WorkerIx>, Vec<WorkerIx>) =
         group.replicas.iter().partition(|worker| shard.workers.is_available(**worker));
     let (old, name) = ([up, down].concat(), rand::random());
@@ -522,15 +496,10 @@ async fn run_copy(
     if done.is_acknowledged {
         shard.healing.own_copies.lock().insert(partition, joining, job.epoch);
     }
-    Finished { task, outcome, found: Found::Copy(job.epoch) }
+    (outcome, Found::Copy(job.epoch))
 }
 
-async fn run_compare(
-    peers: TaskPeers,
-    instruments: Arc<Instruments>,
-    task: Task,
-    partition: PartitionId,
-) -> Finished {
+async fn run_compare(peers: TaskPeers, instruments: Arc<Instruments>, partition: PartitionId) -> Outcome {
     let mut done = Compared::default();
     let outcome = match peers.stable(partition) {
         Some(group) => compare::compare(&peers, &group, &mut done).await,
@@ -540,16 +509,15 @@ async fn run_compare(
         Ok(()) => instruments.compared(&done),
         Err(_) => instruments.repaired(&done),
     }
-    Finished { task, outcome, found: Found::Compare(done) }
+    (outcome, Found::Compare(done))
 }
 
 async fn run_collect(
     peers: TaskPeers,
     instruments: Arc<Instruments>,
-    task: Task,
     partition: PartitionId,
     selection: Selection,
-) -> Finished {
+) -> Outcome {
     let mut done = Collected::default();
     let outcome = match peers.stable(partition) {
         Some(group) => collect::collect(&peers, &group, &selection, &mut done).await,
@@ -557,23 +525,23 @@ async fn run_collect(
     };
     instruments.collected(&done);
     peers.shard.healing.deletions.collected(done.collected);
-    Finished { task, outcome, found: Found::Collect(done) }
+    (outcome, Found::Collect(done))
 }
 
-async fn run_scrub(owner: TaskPeers, task: Task, partition: PartitionId) -> Finished {
+async fn run_scrub(owner: TaskPeers, partition: PartitionId) -> Outcome {
     let mut done = Scrubbed::default();
     let outcome = match owner.stable(partition) {
         Some(group) => Box::pin(scrub::scrub(&owner, &group, &mut done)).await,
         None => Err(HealError::Moved),
     };
-    Finished { task, outcome, found: Found::Scrub(done) }
+    (outcome, Found::Scrub(done))
 }
 
-async fn run_delta(peers: TaskPeers, instruments: Arc<Instruments>, task: Task, job: DeltaJob) -> Finished {
+async fn run_delta(peers: TaskPeers, instruments: Arc<Instruments>, job: DeltaJob) -> Outcome {
     let mut done = Delta::default();
     let outcome = delta::delta(&peers, &job, &mut done).await;
     instruments.delta(&done);
-    Finished { task, outcome, found: Found::Delta(job, done) }
+    (outcome, Found::Delta(job, done))
 }
 
 /// Describes a kind of task in words for operators, who see them in reports of failing background work.
