@@ -81,7 +81,7 @@ mtype:stage checkpoint = Idle;
 byte awaited;               /* the number of batches in flight that the checkpoint waits for */
 byte named_twice;           /* recovered steps that lie in both segments */
 
-/* The key's entry (working_set.rs). Only old frontends reach the last three states. */
+/* The key's entry (entry.rs). Only old frontends reach the last three states. */
 mtype:state = { Ready, Recovered, Replaying, Announcing, Exiting, Confirming }
 mtype:state state = Ready;
 short version = NONE;       /* the latest value, if it is loaded */
@@ -203,7 +203,7 @@ inline put_again() {
     put(value)
 }
 
-/* ---- Applying steps (apply.rs) ---- */
+/* ---- Applying steps (steps.rs) ---- */
 
 #define APPLICABLE (broken == apply_before_log -> steps : steps & ~unlogged)
 

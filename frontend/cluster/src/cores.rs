@@ -275,11 +275,15 @@ impl Cores {
         now: Instant,
         unflushed: &mut Unflushed,
     ) {
-        if core.out.internal_operations > 0 {
-            self.load.started(take(&mut core.out.internal_operations));
-        }
-        take(&mut core.out.in_doubt_bases).into_iter().for_each(|key| self.context.doubt(key));
-        if !core.out.sends.is_empty() {
+        // A full queue refuses a request, which runs the core again. So the order here holds for each pass.
+        loop {
+            if core.out.internal_operations > 0 {
+                self.load.started(take(&mut core.out.internal_operations));
+            }
+            take(&mut core.out.in_doubt_bases).into_iter().for_each(|key| self.context.doubt(key));
+            if core.out.sends.is_empty() {
+                break;
+            }
             or_abort(|| self.push_all(&mut core, cell, now, unflushed));
         }
         self.timers.note(cell, core.next_timer());
@@ -298,6 +302,7 @@ impl Cores {
         if !has_results {
             return drop(core);
         }
+        debug_assert!(out.sends.is_empty() && out.in_doubt_bases.is_empty() && out.internal_operations == 0);
         let results = take(out);
         drop(core);
         let completed = results.completions.len();
@@ -308,13 +313,11 @@ impl Cores {
     /// Moves requests into the links' queues; a full queue is a refusal, which may make more requests.
     fn push_all(&self, core: &mut Core, cell: usize, now: Instant, unflushed: &mut Unflushed) {
         self.workers.roster.with_links(|peers| {
-            while !core.out.sends.is_empty() {
-                for Outgoing { worker, call, request, priority } in take(&mut core.out.sends) {
-                    let id = (cell as u64) << CallId::BITS | call.raw();
-                    match peers[usize::from(worker)].link.push(id, request, priority, now) {
-                        Ok(()) => *unflushed |= 1 << (worker % 64),
-                        Err(_) => core.not_sent(call),
-                    }
+            for Outgoing { worker, call, request, priority } in take(&mut core.out.sends) {
+                let id = (cell as u64) << CallId::BITS | call.raw();
+                match peers[usize::from(worker)].link.push(id, request, priority, now) {
+                    Ok(()) => *unflushed |= 1 << (worker % 64),
+                    Err(_) => core.not_sent(call),
                 }
             }
         });

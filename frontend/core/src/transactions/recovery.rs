@@ -106,7 +106,7 @@ impl Recovery {
                 let slots_used = slots.iter().map(|slot| slot.index + 1).fold(head.slots_used, u64::max);
                 let head_steps = self.take_steps(&self.names.head());
                 let batches = slots.into_iter().map(|slot| self.take_batch(slot)).collect();
-                *self = Self { has_read_all: true, ..Self::default() };
+                *self = Self { has_read_all: true, ..Self::new(self.names) };
                 let head = Head { own_from, slots_used, ..head };
                 Some(RecoveryAction::Replay(FoundLog { head, head_steps, batches }))
             }
