@@ -110,9 +110,6 @@ pub struct Engine {
     /// A copy of the cluster identity in the ring register's decided configuration, for callers that cannot wait for
     /// the register's lock.
     cluster_identity: Mutex<Option<ClusterIdentity>>,
-    /// Whether the ring register holds a cluster identity, even if only in its vote. Frontends of release 0.4 are then
-    /// refused, since they would propose that vote again without the identity.
-    pub(crate) stores_identity: AtomicBool,
     /// Whether a frontend has found that this worker runs on a clone of another worker's disk. The worker then refuses
     /// calls.
     pub(crate) is_clone: AtomicBool,
@@ -163,7 +160,6 @@ impl Engine {
             open: watch::Sender::new(false),
             register: tokio::sync::Mutex::new(RegisterState::default()),
             cluster_identity: Mutex::new(None),
-            stores_identity: AtomicBool::new(false),
             is_clone: AtomicBool::new(false),
             frontend_time: Default::default(),
             confirmation: Mutex::new(None),

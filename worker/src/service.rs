@@ -13,6 +13,7 @@ use std::task::{Context, Poll};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
 use tercet_common::message::COUNT_EXCEPTIONS_MAX;
+use tercet_common::release::TooOld;
 use tercet_common::{
     Body, Checksum, Content, Database, Databases, KeyHash, PartitionId, Piece, Refusal, ReplicaReply,
     ReplicaRequest, Row, UnixMillis,
@@ -68,10 +69,9 @@ impl Service {
         if self.engine.is_clone.load(Ordering::Relaxed) {
             return Err(Status::aborted("this worker runs on a clone of a disk"));
         }
-        if self.engine.stores_identity.load(Ordering::Relaxed) && !life::names_cluster(metadata) {
-            return Err(Status::failed_precondition(
-                "this cluster has an identity, which needs a frontend of a release after 0.4",
-            ));
+        // A call does not state its frontend's version, but every release since 0.5.0 sends this header.
+        if !life::names_cluster(metadata) {
+            return Err(Status::failed_precondition(format!("the calling frontend is too old: {TooOld}")));
         }
         Ok(())
     }

@@ -47,10 +47,15 @@ async fn client(worker: &Worker) -> ReplicaClient<Channel> {
     ReplicaClient::connect(format!("http://{}", worker.local_addr())).await.unwrap()
 }
 
+/// A call of a frontend that has no secret, and knows of no cluster identity yet.
+fn call<T>(message: T) -> tonic::Request<T> {
+    life::authorize(message, None, None)
+}
+
 /// A call addressed to the worker's current boot.
 fn to_life<T>(worker: &Worker, message: T) -> tonic::Request<T> {
     let me = worker.engine().identity().unwrap();
-    let mut request = tonic::Request::new(message);
+    let mut request = call(message);
     life::name_life(request.metadata_mut(), &me.worker_uuid, me.boot_generation);
     request
 }

@@ -313,6 +313,7 @@ mod tests {
             worker_id: "w1".to_owned(),
             address: "db-1.example:7380".to_owned(),
             worker_uuid: "u-1".to_owned(),
+            version: "1".to_owned(),
             virtual_nodes: 128,
             ..Default::default()
         }
@@ -355,13 +356,13 @@ mod tests {
 
     #[test]
     fn only_workers_within_the_upgrade_window_are_taken() {
-        for version in ["0.2.0", "0.3.0+1a2b3c4", "0.10.0"] {
+        for version in ["0.5.0", "0.6.0+1a2b3c4", "0.10.0"] {
             Beat::from_wire(v1::HeartbeatRequest { version: version.to_owned(), ..message() }, "tercet")
                 .unwrap();
         }
-        let refusal = error(|m| m.version = "0.1.0".to_owned()).to_string();
+        let refusal = error(|m| m.version = "0.4.0+1a2b3c4".to_owned()).to_string();
         assert!(
-            refusal.starts_with("worker `w1` is too old") && refusal.ends_with("to 0.3.0 first"),
+            refusal.starts_with("worker `w1` is too old") && refusal.ends_with("to 0.5.0 or 0.6.0 first"),
             "{refusal}"
         );
     }

@@ -190,6 +190,7 @@ impl Worker {
             worker_uuid: format!("uuid-of-{}", self.id),
             boot_generation: 1,
             virtual_nodes: 128,
+            version: "1".to_owned(),
             frontends: 1,
             health: Some(v1::WorkerHealth { database_commits: true, ..Default::default() }),
             ..Default::default()
@@ -354,7 +355,7 @@ async fn malformed_and_oversized_beats_are_refused() {
     let code = |result: Result<Beating, Status>| result.err().unwrap().code();
     assert_eq!(code(with(|m| m.worker_id = "../w1".to_owned()).await), Code::InvalidArgument);
     assert_eq!(code(with(|m| m.address = "nowhere".to_owned()).await), Code::InvalidArgument);
-    assert_eq!(code(with(|m| m.version = "0.1.0".to_owned()).await), Code::FailedPrecondition);
+    assert_eq!(code(with(|m| m.version = "0.4.0".to_owned()).await), Code::FailedPrecondition);
     assert_eq!(code(with(|m| m.version = "v".repeat(HEARTBEAT_BYTES_MAX)).await), Code::OutOfRange);
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt};
-use tercet_common::release::TooOld;
+use tercet_common::release;
 use tercet_common::{Epoch, Incarnation};
 use tercet_config::Config;
 use tercet_proto::frontends::{Phase, PollRequest, Report};
@@ -131,16 +131,14 @@ impl Drop for Upstream {
     }
 }
 
-/// Passes a report through if its frontend is within the upgrade window, and refuses that of release 0.1.0, which has
-/// no version. The two frontends then count as out of each other's reach: neither relays to the other, or claims the
-/// cluster while the workers hear the other as active.
+/// Passes a report through if its frontend is within the upgrade window, and otherwise refuses it. The two frontends
+/// then count as out of each other's reach: neither relays to the other, or claims the cluster while the workers hear
+/// the other as active.
 pub(super) fn within_window(report: Report) -> Result<Report, Status> {
     // Polls are repeated several times a second.
     static LOGGED: Once = Once::new();
-    if !report.program_version.is_empty() {
-        return Ok(report);
-    }
-    let error = format!("frontend `{}` is too old: {TooOld}", report.name.escape_debug());
+    let Err(too_old) = release::check(&report.program_version) else { return Ok(report) };
+    let error = format!("frontend `{}` is too old: {too_old}", report.name.escape_debug());
     LOGGED.call_once(|| tracing::error!(error, "refused a frontend"));
     Err(Status::failed_precondition(error))
 }

@@ -83,7 +83,7 @@ impl Frontend for Service {
         let _ =
             tokio::time::timeout(POLL_INTERVAL, ours.wait_for(|ours| ours.version != known_version)).await;
         let report = ours.borrow().clone();
-        // The report is empty until the driver's first step, and would be taken for one of release 0.1.0.
+        // The report is empty until the driver's first step, and without a version it would be refused as too old.
         if report.version == 0 {
             return Err(Status::unavailable("this frontend is starting"));
         }

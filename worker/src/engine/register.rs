@@ -154,10 +154,7 @@ impl Engine {
     }
 
     pub(super) fn note_identity(&self, register: &RegisterState) {
-        let decided = register.decided.as_ref().and_then(|config| config.identity);
-        let voted = register.vote.as_ref().and_then(|vote| vote.config.identity);
-        *self.cluster_identity.lock() = decided;
-        self.stores_identity.store(decided.or(voted).is_some(), Ordering::Relaxed);
+        *self.cluster_identity.lock() = register.decided.as_ref().and_then(|config| config.identity);
     }
 
     fn be_member(&self, config: &RingConfig, uuid: &str) {

@@ -92,9 +92,9 @@ async fn each_frontend_hears_the_latest_time_that_any_has_stated() {
     assert!(heard_after_stating(0).await >= NOON);
 
     // Listings and counts are calls of their own.
-    let mut call = to_life(&worker, v1::RecallRequest::default());
-    life::state_time(call.metadata_mut(), tercet_common::UnixMillis(NOON + 7_200_000));
-    _ = client(&worker).await.recall(call).await;
+    let mut recall = to_life(&worker, v1::RecallRequest::default());
+    life::state_time(recall.metadata_mut(), tercet_common::UnixMillis(NOON + 7_200_000));
+    _ = client(&worker).await.recall(recall).await;
     assert!(heard_after_stating(0).await >= NOON + 7_200_000);
     assert!(heard_after_stating(NOON).await < NOON + 3_600_000, "a time above the limit is forgotten");
     worker.stop().await.unwrap();
@@ -131,10 +131,10 @@ async fn a_caller_without_the_secret_is_turned_away() {
     let config = Config { cluster_secret: Some(Secret::new("s3cret\nnext")), ..config() };
     let worker = Worker::start(config, store.clone(), None).await.unwrap();
     let count = v1::CountRequest { partitions: vec![1], ..v1::CountRequest::default() };
-    let error = client(&worker).await.count(count.clone()).await.unwrap_err();
+    let error = client(&worker).await.count(call(count.clone())).await.unwrap_err();
     assert_eq!(error.code(), Code::Unauthenticated);
     for bearer in ["Bearer s3cret", "Bearer next"] {
-        let mut request = tonic::Request::new(count.clone());
+        let mut request = call(count.clone());
         request.metadata_mut().insert("authorization", bearer.parse().unwrap());
         client(&worker).await.count(request).await.unwrap();
     }
@@ -152,25 +152,25 @@ async fn scans_come_in_pages_and_counts_are_counted() {
     let mut request = v1::ScanRequest { last_partition: 1_023, limit: 10, ..Default::default() };
     let mut pages = Vec::new();
     loop {
-        let page = client.scan(request.clone()).await.unwrap().into_inner();
+        let page = client.scan(call(request.clone())).await.unwrap().into_inner();
         pages.push(page.rows.len());
         let Some(next) = page.next else { break };
         (request.first_partition, request.from_hash) = (next.partition, next.hash);
     }
     assert_eq!(pages, [10, 10, 5]);
     let count = v1::CountRequest { partitions: (0..1_024).collect(), ..v1::CountRequest::default() };
-    assert_eq!(client.count(count).await.unwrap().into_inner().live, 25);
+    assert_eq!(client.count(call(count)).await.unwrap().into_inner().live, 25);
 
     for invalid in [
         v1::ScanRequest { first_partition: 1_024, ..request.clone() },
         v1::ScanRequest { last_partition: u32::MAX, ..request.clone() },
         v1::ScanRequest { from_hash: vec![0; 15].into(), ..request },
     ] {
-        assert_eq!(client.scan(invalid).await.unwrap_err().code(), Code::InvalidArgument);
+        assert_eq!(client.scan(call(invalid)).await.unwrap_err().code(), Code::InvalidArgument);
     }
     for partitions in [vec![1_024], vec![0; 1_025]] {
         let count = v1::CountRequest { partitions, ..v1::CountRequest::default() };
-        assert_eq!(client.count(count).await.unwrap_err().code(), Code::InvalidArgument);
+        assert_eq!(client.count(call(count)).await.unwrap_err().code(), Code::InvalidArgument);
     }
     worker.stop().await.unwrap();
 }

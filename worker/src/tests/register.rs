@@ -130,9 +130,6 @@ async fn a_caller_of_another_identity_may_only_read_the_register() {
     let ours = RingConfig { identity: Some(ClusterIdentity(1)), ..(*config(1, &[("w1", "one")])).clone() };
     let ours = Arc::new(ours);
     decide(&worker, "one", &Ask { term: term(1), accept: Some(ours.clone()), known: None }).await.unwrap();
-    decide(&worker, "one", &Ask::default())
-        .await
-        .expect_err("release 0.4 would complete the vote without the identity");
     fn from<T>(worker: &Worker, identity: u64, message: T) -> tonic::Request<T> {
         let mut request = to_life(worker, message);
         life::name_cluster(request.metadata_mut(), Some(ClusterIdentity(identity)));
@@ -149,12 +146,36 @@ async fn a_caller_of_another_identity_may_only_read_the_register() {
         client.remember(from(&worker, 2, remember)).await.err(),
         client.keep_piece(from(&worker, 2, v1::KeepPieceRequest::default())).await.err(),
         client.exchange(from(&worker, 2, futures_util::stream::empty())).await.err(),
-        // A frontend of release 0.4 names no cluster.
-        client.decide(to_life(&worker, step(5))).await.err(),
     ];
-    assert_eq!(errors.map(|error| error.map(|it| it.code())), [Some(Code::FailedPrecondition); 6]);
+    assert_eq!(errors.map(|error| error.map(|it| it.code())), [Some(Code::FailedPrecondition); 5]);
     client.decide(from(&worker, 2, ask_to_wire("tercet", "one", &Ask::default()))).await.unwrap();
     client.decide(from(&worker, 1, step(5))).await.unwrap();
+    worker.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_frontend_of_a_release_before_0_5_0_is_refused_even_by_a_cluster_without_an_identity() {
+    /// Builds a call as those releases do, without the header for the cluster identity.
+    fn old<T>(worker: &Worker, message: T) -> tonic::Request<T> {
+        let mut request = to_life(worker, message);
+        request.metadata_mut().remove("tercet-cluster-identity").unwrap();
+        request
+    }
+    let (store, _) = ScriptedStore::new();
+    let worker = start(&store).await;
+    let mut client = client(&worker).await;
+    let step = Ask { term: term(5), ..Ask::default() };
+    let errors = [
+        client.decide(old(&worker, ask_to_wire("tercet", "one", &Ask::default()))).await.err(),
+        client.decide(old(&worker, ask_to_wire("tercet", "one", &step))).await.err(),
+        client.exchange(old(&worker, futures_util::stream::empty())).await.err(),
+        client.scan(old(&worker, v1::ScanRequest::default())).await.err(),
+    ];
+    for error in errors.map(Option::unwrap) {
+        assert_eq!(error.code(), Code::FailedPrecondition);
+        assert!(error.message().ends_with("to 0.5.0 or 0.6.0 first"), "{error}");
+    }
+    assert_eq!(decide(&worker, "one", &Ask::default()).await.unwrap(), RegisterState::default());
     worker.stop().await.unwrap();
 }
 
@@ -260,7 +281,7 @@ async fn calls_for_another_boot_of_the_worker_are_refused() {
         let mut client = client(&worker).await;
         let cluster_id = || "tercet".to_owned();
         fn to<T>(message: T, uuid: &str, generation: u64) -> tonic::Request<T> {
-            let mut request = tonic::Request::new(message);
+            let mut request = call(message);
             life::name_life(request.metadata_mut(), uuid, generation);
             request
         }
