@@ -11,13 +11,6 @@ use crate::{
 /// The feature level of a worker that can leave up to 16,384 keys out of a count. Each level includes the lower
 /// ones, and release 0.2.0 has 5.
 pub const KNOWS_COUNT_EXCEPTIONS: u32 = 6;
-/// The feature level of a worker that can store ring configurations with several shards.
-pub const KNOWS_SHARDS: u32 = 7;
-/// The feature level of a worker that stores its cluster's identity, and answers at once when a second process claims
-/// its place.
-pub const KNOWS_IDENTITY: u32 = 8;
-/// The feature level of a worker that can store rows of the type [`crate::DataType::Bloom`].
-pub const KNOWS_BLOOM_FILTERS: u32 = 9;
 /// The feature level of a worker that can leave up to [`COUNT_EXCEPTIONS_MAX`] keys out of a count.
 pub const KNOWS_LARGE_COUNTS: u32 = 10;
 /// The feature level of a worker whose release can read the spool's thin frames. Workers never look into frames, but

@@ -19,7 +19,7 @@ pub struct Row {
     pub clock: VectorClock,
     pub content: Content,
     /// The checksum of the row, which is computed when the row is put. `None` before that, and if a release before
-    /// 0.4 has put or stored it. It is checked on the way to and from the workers, and says nothing about a row
+    /// 0.4 has stored it. It is checked on the way to and from the workers, and says nothing about a row
     /// that was derived from this one.
     pub checksum: Option<Checksum>,
 }

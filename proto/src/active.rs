@@ -1,8 +1,8 @@
 //! Encodes the active frontend of a cluster with one shard in a ring configuration on the wire.
 //!
-//! The frontend travels as one more member, which holds no partition and so has no vote. A field of its own would be
-//! lost during a rolling upgrade: workers decode and re-encode the configurations that they vote on, and older ones
-//! drop fields that they don't know.
+//! The frontend travels as one more member, which holds no partition and so has no vote. Workers store
+//! configurations in this form. It was chosen because they decode and re-encode the configurations that they vote on,
+//! and so drop any field that their release does not know.
 
 use tercet_common::Incarnation;
 use tercet_ring::ring_config::Active;

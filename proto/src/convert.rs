@@ -319,16 +319,12 @@ fn op_from_wire(op: v1::request::Op) -> Result<ReplicaRequest, WireError> {
             chosen: r.chosen,
             epoch: Epoch(bounded(r.epoch)?),
         },
-        Op::Flush(f) => {
-            let ballot: Ballot = f.ballot.ok_or(WireError::Missing("ballot"))?.try_into()?;
-            let epoch = if f.epoch == 0 { ballot.epoch } else { Epoch(bounded(f.epoch)?) };
-            ReplicaRequest::Flush {
-                partition: partition_from_wire(f.partition)?,
-                ballot,
-                clock: f.clock.unwrap_or_default().try_into()?,
-                chosen: f.chosen.then_some(epoch),
-            }
-        }
+        Op::Flush(f) => ReplicaRequest::Flush {
+            partition: partition_from_wire(f.partition)?,
+            ballot: f.ballot.ok_or(WireError::Missing("ballot"))?.try_into()?,
+            clock: f.clock.unwrap_or_default().try_into()?,
+            chosen: f.chosen.then_some(Epoch(bounded(f.epoch)?)),
+        },
         Op::Promises(p) => {
             ReplicaRequest::Promises { since: bounded(p.since)?, lease: p.lease.map(Into::into) }
         }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
 use crate::v1::Padding;
 
@@ -16,24 +16,23 @@ pub fn padding() -> Padding {
     Padding { data: PADDING[..].into() }
 }
 
-/// Waits for `call`, an echo request with [`padding`], and fails if that fails or takes longer than 2 s. A peer whose
-/// release has no echo call passes.
+/// Waits for `call`, an echo request with [`padding`], and fails if that fails or takes longer than 2 s.
 pub async fn returns(call: impl Future<Output = Result<Response<Padding>, Status>>) -> Result<(), Status> {
     match tokio::time::timeout(TIMEOUT, call).await {
-        // Release 0.4 and earlier cannot be tested.
-        Ok(Err(status)) if status.code() != Code::Unimplemented => Err(status),
-        Ok(_) => Ok(()),
+        Ok(answer) => answer.map(drop),
         Err(_) => Err(Status::deadline_exceeded("small messages arrive, but large ones do not")),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use tonic::Code;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn an_unanswered_echo_fails_and_an_unimplemented_one_passes() {
+    async fn an_unanswered_echo_fails_and_an_answered_one_passes() {
         assert_eq!(returns(std::future::pending()).await.unwrap_err().code(), Code::DeadlineExceeded);
-        returns(async { Err(Status::unimplemented("")) }).await.unwrap();
+        returns(async { Ok(Response::new(padding())) }).await.unwrap();
     }
 }

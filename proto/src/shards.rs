@@ -1,10 +1,11 @@
 //! Encodes the shards of a ring configuration on the wire. A single shard travels as a pseudo-member: see
 //! [`crate::active`].
 //!
-//! Earlier releases would skip the fields for several shards, and serve those shards' keys without regard to their
-//! transaction logs. So such a configuration also has a member with an invalid id, which they refuse and quote in their
-//! logs. That member stays after a merge: a worker that dropped the record of the last resharding could never vote for
-//! the configuration as it was proposed.
+//! A configuration that has been resharded also has a member with an invalid id. It is part of stored format 6, and
+//! releases 0.5.0 and 0.6.0 demand it. Releases before 0.3.0 refuse that member and quote it in their logs: they would
+//! skip the fields for several shards, and serve those shards' keys without regard to their transaction logs. The
+//! member stays after a merge, because a worker that dropped the record of the last resharding could never vote for the
+//! configuration as it was proposed.
 
 use tercet_common::{Epoch, Incarnation};
 use tercet_ring::RingConfig;

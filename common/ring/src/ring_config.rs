@@ -100,8 +100,8 @@ impl Assignment {
 pub struct RingConfig {
     /// The cluster's name, from the setting `cluster-id`.
     pub cluster_id: String,
-    /// The random number that identifies the cluster, and never changes once it is set. A cluster from release 0.4 or
-    /// earlier has `None` until all its frontends and workers are upgraded.
+    /// The random number that identifies the cluster, and never changes once it is set. A cluster whose data is from
+    /// release 0.4 or earlier has `None` until its leader has given it one.
     pub identity: Option<ClusterIdentity>,
     /// The number of the configuration.
     pub epoch: Epoch,

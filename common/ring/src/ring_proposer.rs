@@ -31,9 +31,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::RingConfig;
 use crate::quorum::majority;
 use crate::ring_register::{Ask, RegisterState, Vote, number};
-use crate::{ClusterIdentity, RingConfig};
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Epoch, Incarnation, Term, WorkerId};
 use tercet_retry::backoff::{Backoff, BackoffPolicy};
@@ -196,13 +196,6 @@ impl Proposer {
     pub fn revisit(&mut self, voter: &Voter) {
         if let Some(seen) = self.voters.get_mut(voter) {
             seen.revisit = true;
-        }
-    }
-
-    /// Sets the identity with which the first configuration is proposed from here on.
-    pub fn found_with(&mut self, identity: Option<ClusterIdentity>) {
-        if let Some(first) = self.bootstrap.as_mut().filter(|first| first.config.identity != identity) {
-            Arc::make_mut(&mut first.config).identity = identity;
         }
     }
 

@@ -17,7 +17,7 @@ use crate::replication::ReplicationStatus;
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct ClusterStatus {
     pub cluster_id: String,
-    /// The cluster's random identity, in hexadecimal. `None` until it has formed, and all its parts are upgraded.
+    /// The cluster's random identity, in hexadecimal. `None` until it has formed and has got one.
     #[serde(default)]
     pub identity: Option<String>,
     /// Whether every partition has a quorum of reachable replicas, and no shard is stalled.
@@ -72,8 +72,7 @@ pub struct ClusterStatus {
     /// conditions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub symptoms: Vec<Symptom>,
-    /// The cluster's health conditions, the worst first. It is `None` before [`Self::judged`] is called, and in a
-    /// status from release 0.4 or earlier.
+    /// The cluster's health conditions, the worst first. It is `None` before [`Self::judged`] is called.
     #[serde(default)]
     pub conditions: Option<Vec<Condition>>,
 }
@@ -393,8 +392,7 @@ pub struct WorkerStatus {
     /// How many seconds the worker's clock is ahead of the workers' majority. It is 0 unless the skew is large.
     #[serde(default)]
     pub clock_skew_seconds: i64,
-    /// The damage that the worker reports of its storage. It is `None` without a report, as from workers before
-    /// release 0.4.
+    /// The damage that the worker reports of its storage. It is `None` without a report.
     pub damage: Option<DamageStatus>,
 }
 

@@ -13,14 +13,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_channel::oneshot;
 use tercet_common::damage::Condition;
 use tercet_common::sync::{DigestEntry, Mending};
-use tercet_common::{Checksum, KeyHash, Promise, Refusal, SyncRequest, WorkerIx};
+use tercet_common::{Checksum, KeyHash, Promise, SyncRequest, WorkerIx};
 use tercet_ring::quorum::majority;
 
 use super::compare::{Compared, differs, settle, settle_flush};
 use super::in_doubt::{Owner, prepare_all};
 use super::stretch::{Across, START, Stretch, across};
 use super::verify::{tally, verify};
-use super::{HASHES_MAX, HealError, OpError, Part, Scope, Stable, Unanswered, fetch, look, order};
+use super::{HASHES_MAX, HealError, OpError, Part, Scope, Stable, fetch, look, order};
 
 /// The maximum number of rounds of repair that a scrub spends on a key. One key may need a
 /// checksum, then a new row, and then new pieces.
@@ -45,11 +45,7 @@ pub struct Scrubbed {
 pub async fn scrub<O: Owner>(owner: &O, group: &Stable, done: &mut Scrubbed) -> Result<(), HealError> {
     let Scope { partition, epoch } = group.scope();
     for worker in &group.replicas {
-        match order(owner, *worker, SyncRequest::CheckFiles { partition, epoch }).await {
-            // A worker of a release before 0.4 does not know this request.
-            Err(HealError::Worker { why: Unanswered::Refused(Refusal::Invalid), .. }) => {}
-            outcome => outcome?,
-        }
+        order(owner, *worker, SyncRequest::CheckFiles { partition, epoch }).await?;
     }
     let before = look(owner, group.scope(), &group.replicas, &[]).await?;
     settle_flush(owner, group, before.iter().map(|part| (part.worker, &part.state)), &mut done.compared)

@@ -5,28 +5,15 @@
 use smallvec::SmallVec;
 use tercet_common::damage::{Condition, Flaw, Tally, Vote};
 use tercet_common::sync::DigestEntry;
-use tercet_common::{Ballot, KeyHash, Refusal, SyncReply, SyncRequest};
+use tercet_common::{Ballot, KeyHash, SyncReply, SyncRequest};
 
 use super::{HASHES_MAX, HealError, Part, Peers, Scope, Unanswered};
 
 /// Has each worker read the rows that its part lists, and replaces the entries by ones that state
 /// each row's condition. The workers take turns, so that the others are free for clients.
 pub(super) async fn verify<P: Peers>(peers: &P, scope: Scope, parts: &mut [Part]) -> Result<(), HealError> {
-    let mut has_old_worker = false;
-    for part in parts.iter_mut() {
-        match verify_part(peers, scope, part).await {
-            Err(HealError::Worker { why: Unanswered::Refused(Refusal::Invalid), .. }) => {
-                has_old_worker = true
-            }
-            outcome => outcome?,
-        }
-    }
-    if has_old_worker {
-        // Releases before 0.4 cannot say what bytes they have, so there is no majority to go by.
-        let entries = parts.iter_mut().flat_map(|part| &mut part.entries);
-        entries
-            .filter(|entry| entry.condition.flaw().is_none())
-            .for_each(|entry| entry.condition = Condition::Unread);
+    for part in parts {
+        verify_part(peers, scope, part).await?;
     }
     Ok(())
 }

@@ -15,14 +15,13 @@ mod raw;
 mod tentative;
 pub mod watches;
 
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tercet_commands::{Call, EncodingLimits, Event, EventClasses, Lookup, Message, Notice, Server, Usage};
 use tercet_common::memory::MemoryLimits;
-use tercet_common::message::KNOWS_BLOOM_FILTERS;
 use tercet_common::{Key, UnixMillis};
 use tercet_monitoring::symptom::BackgroundWork;
 use tercet_scheduler::Scheduler;
@@ -68,7 +67,6 @@ struct Shared {
     inbox_limits: Arc<InboxLimits>,
     event_classes: AtomicU16,
     encoding_limits: Mutex<EncodingLimits>,
-    refuses_bloom_filters: AtomicBool,
 }
 
 /// The client whose command runs with a handle. The default suits all clients without tracking.
@@ -150,10 +148,8 @@ impl Hub {
         &self.shared.size_limit
     }
 
-    /// Notes the feature level that all workers have.
-    pub fn set_worker_features(&self, features: u32) {
-        self.shared.refuses_bloom_filters.store(features < KNOWS_BLOOM_FILTERS, Ordering::Relaxed);
-    }
+    /// Does nothing: every worker within the upgrade window can store all types of values.
+    pub fn set_worker_features(&self, _features: u32) {}
 
     /// Changes `maxmemory` or its policy.
     pub fn change_size_limit(&self, change: impl FnOnce(&mut Settings)) {
@@ -271,10 +267,6 @@ impl Hub {
 }
 
 impl Server for Hub {
-    fn refuses_bloom_filters(&self) -> bool {
-        self.shared.refuses_bloom_filters.load(Ordering::Relaxed)
-    }
-
     fn event_classes(&self) -> EventClasses {
         EventClasses(self.shared.event_classes.load(Ordering::Relaxed))
     }

@@ -115,8 +115,4 @@ impl Server for TentativeHub {
     fn set_raw(&self, key: &Key, is_raw: bool) {
         self.change(key, |trace| trace.is_raw = Some(is_raw));
     }
-
-    fn refuses_bloom_filters(&self) -> bool {
-        self.hub.refuses_bloom_filters()
-    }
 }

@@ -7,7 +7,6 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use http::uri::Authority;
-use tercet_common::message::KNOWS_IDENTITY;
 use tercet_common::release::{self, TooOld};
 use tercet_common::worker_id::InvalidWorkerId;
 use tercet_common::{Epoch, PARTITIONS, PartitionId, WorkerId};
@@ -87,7 +86,7 @@ pub struct Report {
     pub hears_active: bool,
     /// Whether the worker sends heartbeats to this frontend only.
     pub has_one_frontend: bool,
-    /// The damage that the worker has found in its storage. `None` from a worker of a release before 0.4.
+    /// The damage that the worker has found in its storage. `None` if the heartbeat has no such report.
     pub damage: Option<Damage>,
     /// Whether the worker process has not been accepted by any frontend since it started.
     pub is_newcomer: bool,
@@ -97,14 +96,6 @@ pub struct Report {
     /// The boot generation of a rival process that claimed this worker's id, if this worker's database has committed
     /// since the rival started. Two processes cannot both commit on one database, so that rival is a clone.
     pub outlived_generation: Option<u64>,
-}
-
-impl Report {
-    /// Whether the worker's release can store a cluster identity, and answers at once when a second process claims its
-    /// id.
-    pub fn knows_identity(&self) -> bool {
-        self.features >= KNOWS_IDENTITY
-    }
 }
 
 /// A worker's report of damage to its storage. The counts begin with its process: see `WorkerDamage` in `tercet.proto`.
@@ -237,13 +228,6 @@ impl Beat {
 
 #[cfg(test)]
 impl Beat {
-    /// The heartbeat of a healthy worker with an empty journal, whose release can store a cluster identity.
-    pub(super) fn upgraded(worker: &str, uuid: &str, boot_generation: u64) -> Self {
-        let mut beat = Self::plain(worker, uuid, boot_generation);
-        beat.report.features = KNOWS_IDENTITY;
-        beat
-    }
-
     /// The heartbeat of a healthy worker with an empty journal.
     pub(super) fn plain(worker: &str, uuid: &str, boot_generation: u64) -> Self {
         Self {

@@ -209,8 +209,6 @@ pub struct Registered {
     pub beats: u64,
     /// Whether the worker sends heartbeats to this frontend only.
     pub is_ours_alone: bool,
-    /// Whether the worker's release can store a cluster identity.
-    pub knows_identity: bool,
     /// The highest epoch of any row or promise when the worker started, or 0 if its database was unused.
     pub data_epoch: Epoch,
     /// Whether the worker runs on this frontend's machine.
@@ -465,7 +463,6 @@ impl Members {
             answered_journal_seq: self.answered_before(entry),
             beats: entry.beats,
             is_ours_alone: entry.beat.frontends == 1,
-            knows_identity: entry.beat.report.knows_identity(),
             data_epoch: entry.beat.report.data_epoch,
             is_local: entry.beat.is_local,
             is_connected: entry.is_connected,

@@ -401,12 +401,12 @@ impl RingManager {
     }
 
     /// Sets whether this frontend may propose an identity for a cluster of an earlier release that has none. Pass
-    /// `true` only if this frontend leads, and all other frontends that it hears can preserve an identity.
+    /// `true` only if this frontend leads.
     pub fn allow_identity(&mut self, is_allowed: bool) {
         self.may_add_identity = is_allowed;
     }
 
-    /// Proposes an identity for a cluster of an earlier release, once all its members can store it.
+    /// Proposes an identity for a cluster of an earlier release, once all its members have registered.
     fn add_identity(&mut self, workers: &[Registered], now: Duration) {
         let identity = self.first.identity.filter(|_| self.may_add_identity);
         let Some(ring) =
@@ -414,9 +414,8 @@ impl RingManager {
         else {
             return;
         };
-        let is_upgraded =
-            |member: &Member| workers.iter().any(|it| *it.id() == member.id && it.knows_identity);
-        if self.proposer.is_idle() && ring.members.iter().all(is_upgraded) {
+        let is_registered = |member: &Member| workers.iter().any(|it| *it.id() == member.id);
+        if self.proposer.is_idle() && ring.members.iter().all(is_registered) {
             let next = RingConfig { identity, epoch: Epoch(ring.epoch.0 + 1), ..RingConfig::clone(ring) };
             // If a newer configuration was decided, this runs again once that one is in force.
             let _ = self.proposer.propose(Arc::new(next), now);

@@ -43,6 +43,11 @@ fn ring(number: u64, workers: &[&str]) -> Arc<RingConfig> {
     Arc::new(RingConfig::new("tercet", Epoch(number), REPLICAS, members).unwrap())
 }
 
+/// Like [`ring`], with the identity of a cluster that a [`frontend`] has founded.
+fn founded_ring(number: u64, workers: &[&str]) -> Arc<RingConfig> {
+    Arc::new(RingConfig { identity: Some(ClusterIdentity(7)), ..RingConfig::clone(&ring(number, workers)) })
+}
+
 fn timing() -> Timing {
     let mut timing = Timing::new(Duration::from_secs(6));
     // Tests that form a cluster without all members shorten this.
@@ -261,7 +266,7 @@ async fn registered_members_form_the_cluster() {
         beating.push(worker.register(&frontend).await);
     }
     let config = formed(&frontend).await;
-    assert!(config == ring(1, &["w1", "w2", "w3"]), "with the data that they have");
+    assert!(config == founded_ring(1, &["w1", "w2", "w3"]), "with the data that they have");
     for worker in &workers {
         stands(&frontend, worker.id, Standing::Member).await;
         assert_eq!(worker.knows(), 1);
@@ -311,6 +316,8 @@ async fn a_worker_that_moved_is_found_at_its_new_address() {
     let mut message = moved.message();
     message.boot_generation = 2;
     let _new = beat_to(&frontend, message, None).await.unwrap();
+    // The old process was asked whether it still runs, and has let the question time out.
+    assert_eq!(old.replies.message().await.unwrap().unwrap().rival_generation, Some(2));
     sees(&frontend, |v| v.get(&id("w1")).unwrap().address() == Some(&moved.address.to_string())).await;
     stands(&frontend, "w1", Standing::Member).await;
     sees(&frontend, |v| v.get(&id("w1")).unwrap().holds == Some(Epoch(1))).await;
@@ -463,7 +470,7 @@ async fn a_later_configuration_of_the_workers_is_used_and_told_to_its_members() 
 async fn compare_and_swap_accepts_only_the_successor_of_the_current_configuration() {
     let frontend = frontend(&["w1"]).await;
     let membership = frontend.membership();
-    let next = |number, workers: &[&str]| RingConfig::clone(&ring(number, workers));
+    let next = |number, workers: &[&str]| RingConfig::clone(&founded_ring(number, workers));
     assert_eq!(
         membership.compare_and_swap(Epoch(0), next(1, &["w1"])).await,
         Err(MembershipError::NotFormed)
@@ -476,7 +483,7 @@ async fn compare_and_swap_accepts_only_the_successor_of_the_current_configuratio
     let not_next = MembershipError::NotNext { expected: Epoch(1), next: Epoch(3) };
     assert_eq!(membership.compare_and_swap(Epoch(1), next(3, &["w1"])).await, Err(not_next));
     assert_eq!(within(membership.compare_and_swap(Epoch(1), next(2, &["w1", "w2"]))).await, Ok(()));
-    assert_eq!(*frontend.ring().borrow(), Some(ring(2, &["w1", "w2"])));
+    assert_eq!(*frontend.ring().borrow(), Some(founded_ring(2, &["w1", "w2"])));
     stands(&frontend, "w2", Standing::Member).await;
     assert_eq!((w1.knows(), w2.knows()), (2, 2));
 }
@@ -507,7 +514,7 @@ async fn a_configuration_that_nobody_waits_for_is_withdrawn() {
     let w1 = Worker::start("w1").await;
     let _beating = w1.register(&frontend).await;
     formed(&frontend).await;
-    let next = RingConfig::clone(&ring(2, &["w1", "w2"]));
+    let next = RingConfig::clone(&founded_ring(2, &["w1", "w2"]));
     // Proposes, and gives up before anyone was asked.
     assert_eq!(frontend.membership().compare_and_swap(Epoch(1), next).now_or_never(), None);
     assert!(frontend.embedded.is_idle());

@@ -7,7 +7,7 @@ use tercet_proto::peer::Peer;
 use tercet_ring::ring_config::Active;
 use tercet_session::gateway::Gateway;
 use tokio_util::task::AbortOnDropHandle;
-use tonic::{Code, Status};
+use tonic::{Response, Status};
 
 use super::{Route, Shared};
 
@@ -28,12 +28,8 @@ pub(super) fn follow(
 }
 
 async fn ask(peer: &Peer, request: MirrorRequest) -> Result<MirrorReply, String> {
-    match peer.client().mirror(peer.request(request)).await {
-        Ok(reply) => Ok(reply.into_inner()),
-        // Release 0.4 and earlier give no mirrors.
-        Err(status) if status.code() == Code::Unimplemented => Ok(MirrorReply::default()),
-        Err(status) => Err(status.message().to_owned()),
-    }
+    let reply = peer.client().mirror(peer.request(request)).await;
+    reply.map(Response::into_inner).map_err(|status| status.message().to_owned())
 }
 
 /// Answers a standby's request for the next update of its mirrors of the search indexes. Fails unless this frontend

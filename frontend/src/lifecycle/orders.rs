@@ -3,11 +3,10 @@
 
 use std::time::{Duration, Instant};
 
-use tercet_common::message::KNOWS_SHARDS;
 use tercet_membership::reconciler::CLOSE_TIMEOUT;
 use tercet_session::resharding::Order;
 
-use super::{Driver, wire};
+use super::Driver;
 
 /// The pause between two attempts to reshard according to the setting `shards`. It is long because an attempt that
 /// fails may have held clients up.
@@ -40,23 +39,6 @@ impl Driver {
         });
     }
 
-    /// Fails, with their names, if any workers or frontends are of a release that does not support shards.
-    fn check_releases(&self) -> Result<(), String> {
-        let workers = self.membership.members_now().workers.into_iter();
-        let workers = workers
-            .filter(|worker| worker.seen.as_ref().is_some_and(|seen| seen.report.features < KNOWS_SHARDS));
-        let frontends = self.peers.callers.values().filter(|(_, report)| wire::active(report).is_none());
-        let old: Vec<_> = workers
-            .map(|worker| worker.id.to_string())
-            .chain(frontends.map(|(_, report)| report.name.clone()))
-            .collect();
-        if old.is_empty() {
-            Ok(())
-        } else {
-            Err(format!("shards need a newer release on {}", old.join(", ")))
-        }
-    }
-
     pub(super) fn take_order(&mut self, Order { count, taken }: Order) {
         // Its sender may have stopped waiting.
         let _ = taken.send(self.order_shards(count));
@@ -65,9 +47,6 @@ impl Driver {
     fn order_shards(&mut self, count: usize) -> Result<(), String> {
         let ring =
             self.ring.as_ref().filter(|_| self.is_named()).ok_or("the leader has just changed; try again")?;
-        if count > 1 && !ring.is_sharded() {
-            self.check_releases()?;
-        }
         let ordered = self.reconciler.order_shards(count, ring, self.origin.elapsed() + CLOSE_TIMEOUT);
         if ordered == count { Ok(()) } else { Err(format!("the cluster is changing to {ordered} shards")) }
     }

@@ -10,7 +10,7 @@ use tercet_membership::beat::Report as Beat;
 use tercet_membership::reconciler::Ending;
 use tercet_membership::{Health, Standing};
 use tercet_monitoring::metrics;
-use tercet_proto::frontends::{HandoverState, Phase, Placement, Release, Report};
+use tercet_proto::frontends::{HandoverState, Phase, Placement, Report};
 use tercet_ring::shards::plan::Stage;
 use tercet_ring::shards::{Shard, Tenure};
 use tercet_ring::{Member, RingConfig};
@@ -76,12 +76,8 @@ impl Driver {
     pub(super) fn publish(&self) {
         self.membership.set_active(self.is_named());
         if self.ring.as_ref().is_some_and(|ring| ring.identity.is_none()) {
-            // The other frontends have had the time to report.
-            let has_led = self.is_named()
-                && self.held.values().any(|held| held.stage() == Stage::Serving && !held.is_linking());
-            self.membership
-                .membership()
-                .allow_identity(has_led && self.peers.alive().all(|other| other.knows_identity));
+            let serves = self.held.values().any(|held| held.stage() == Stage::Serving && !held.is_linking());
+            self.membership.membership().allow_identity(self.is_named() && serves);
         }
         metrics::FRONTEND_ACTIVE.gauge(&[]).set(f64::from(!self.held.is_empty()));
         let serving = self.held.values().filter(|held| held.stage() == Stage::Serving);
@@ -100,12 +96,11 @@ impl Driver {
                 }
                 own => own.or_else(|| self.handover_state.clone()),
             };
-        // This tells a standby of 0.3.0 that the only shard has ended, though its incarnation has not.
-        let split = placement.map(|_| Release { incarnation: self.me.0, successor: self.me.0 });
         let mut report = Report {
             cluster_id: self.shared.config.cluster_id.clone(),
             keeps_receipts: self.held.get(&Tenure::ONLY).is_some_and(|held| held.cluster.is_log_up()),
-            release: split.or(self.release.as_ref().map(|(release, _)| *release)),
+            // The leader of several shards has taken over after its last hand-over, so it reports none.
+            release: self.release.as_ref().filter(|_| placement.is_none()).map(|(release, _)| *release),
             ordered_shards: self.reconciler.ordered_count().unwrap_or(0) as u32,
             handover_state,
             ..self.report()
@@ -149,7 +144,7 @@ impl Driver {
                 .collect()
         };
         self.placement = Placement {
-            frontends: reports.iter().map(|report| wire::summary(report, ring.is_sharded())).collect(),
+            frontends: reports.iter().map(|report| wire::summary(report)).collect(),
             serving: serving.map(wire::tenure).collect(),
             release: with(Ending::Release),
             close: with(Ending::Close),

@@ -95,7 +95,7 @@ impl Frontend for Service {
         let gateway = self.sharded_gateway()?;
         self.run(async move {
             // A subscriber whose user was deleted must not get these. The sender has confirmed its users.
-            if ![String::new(), gateway.users.digest()].contains(&request.get_ref().users) {
+            if gateway.users.digest() != request.get_ref().users {
                 let confirmed = gateway.confirm(Cached::Users, Instant::now()).await;
                 confirmed.map_err(|failure| Status::unavailable(failure.line()))?;
             }

@@ -7,7 +7,7 @@ use tercet_cluster::healing::ShardHealing;
 use tercet_common::{Epoch, Incarnation, WorkerId};
 use tercet_membership::reconciler::{self, Ending};
 use tercet_proto::convert::partition_from_wire;
-use tercet_proto::frontends::{self as wire, PartitionEpoch, Phase, Report, TenureReport};
+use tercet_proto::frontends::{self as wire, PartitionEpoch, Report, TenureReport};
 use tercet_ring::ring_config::Active;
 use tercet_ring::shards::plan::Stage;
 use tercet_ring::shards::{SHARDS_MAX, Tenure};
@@ -50,10 +50,7 @@ pub(super) fn stages(report: &Report, epoch: Epoch) -> BTreeMap<Tenure, Stage> {
         };
         Some((tenure_from_wire(report.tenure.as_ref()?)?, stage))
     };
-    // Earlier releases tell of the only shard by their phase alone.
-    let only = (!matches!(report.phase(), Phase::Standby | Phase::Sharded))
-        .then_some((Tenure::ONLY, Stage::Serving));
-    only.into_iter().chain(report.tenures.iter().filter_map(stage)).collect()
+    report.tenures.iter().filter_map(stage).collect()
 }
 
 /// Converts a frontend's report into the part that the reconciler needs for decisions in the configuration `epoch`.
@@ -90,14 +87,13 @@ pub(super) fn healing(report: &Report, of: Tenure) -> Option<ShardHealing> {
     })
 }
 
-/// Returns the incarnation and address of the frontend that sent `report`. `None` if it has no valid address, as from a
-/// release without shards.
+/// Returns the incarnation and address of the frontend that sent `report`. `None` if it has no valid address.
 pub(super) fn active(report: &Report) -> Option<Active> {
     Active::new(Incarnation(report.incarnation), report.address.clone()).ok()
 }
 
 /// Returns the part of a frontend's report that the leader passes on to all frontends in its placement.
-pub(super) fn summary(report: &Report, is_sharded: bool) -> Report {
+pub(super) fn summary(report: &Report) -> Report {
     Report {
         name: report.name.clone(),
         address: report.address.clone(),
@@ -109,7 +105,7 @@ pub(super) fn summary(report: &Report, is_sharded: bool) -> Report {
         settings: report.settings.clone(),
         symptoms: report.symptoms.clone(),
         clock_skew_seconds: report.clock_skew_seconds,
-        has_workers: report.has_workers && !(is_sharded && report.address.is_empty()),
+        has_workers: report.has_workers,
         is_stopping: report.is_stopping,
         ..Report::default()
     }

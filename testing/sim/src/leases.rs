@@ -67,8 +67,8 @@ impl Plan {
 }
 
 impl World {
-    /// Draws the speed of each worker's clock, and makes about a tenth of the workers ignore requests for leases, as
-    /// those of release 0.3.0 do.
+    /// Draws the speed of each worker's clock, and makes about a tenth of the workers ignore requests for leases,
+    /// since no worker has to grant one.
     pub(crate) fn draw_grantors(&mut self) {
         for worker in &mut self.workers {
             worker.rate = Rate::draw(&mut self.random);

@@ -54,8 +54,7 @@ impl Shards {
 pub(crate) struct Answer {
     #[serde(flatten)]
     pub(crate) status: ClusterStatus,
-    /// The size of the frontend's shards for `maxmemory`, if it has been counted. Frontends of release 0.3.0
-    /// do not send it.
+    /// The size of the frontend's shards for `maxmemory`, if it has been counted.
     pub(crate) holding: Option<Holding>,
 }
 

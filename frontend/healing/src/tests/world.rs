@@ -182,7 +182,8 @@ impl Worker {
                     next,
                 })
             }
-            SyncRequest::Look { partition, hashes, .. } => {
+            // No row is damaged here, so verifying finds nothing. The simulation has workers with damage.
+            SyncRequest::Look { partition, hashes, .. } | SyncRequest::Verify { partition, hashes, .. } => {
                 let held = self.held(partition);
                 let wanted: BTreeSet<_> = hashes.into_iter().collect();
                 let entries = held.entries(KeyHash([0; 16])).filter(|entry| wanted.contains(&entry.hash));
@@ -281,10 +282,7 @@ impl Worker {
                 }
                 SyncReply::Done
             }
-            // Like release 0.3. The simulation has workers that verify.
-            SyncRequest::Verify { .. } | SyncRequest::CheckFiles { .. } | SyncRequest::Mend { .. } => {
-                return Err(Refusal::Invalid);
-            }
+            SyncRequest::CheckFiles { .. } | SyncRequest::Mend { .. } => return Err(Refusal::Invalid),
             SyncRequest::Recall => SyncReply::Remembered(self.memory.clone()),
         })
     }

@@ -196,11 +196,11 @@ impl Members {
 }
 
 impl Entry {
-    /// Whether this registered worker may still be running: its stream is open, its release answers challenges, and it
-    /// has not let a challenge time out.
+    /// Whether this registered worker may still be running: its stream is open, and it has not let a challenge time
+    /// out.
     fn may_run(&self, now: Duration) -> bool {
         let is_silent = self.challenge.is_some_and(|challenge| now >= challenge.since + ANSWER_TIMEOUT);
-        self.beat.report.knows_identity() && self.is_connected && !is_silent
+        self.is_connected && !is_silent
     }
 
     fn is_unvetted(&self) -> bool {

@@ -64,9 +64,10 @@ impl Members {
 fn the_answered_journal_seq_counts_only_against_a_later_boot() {
     let mut members = members();
     let answered = |members: &Members| members.registered()[0].answered_journal_seq;
-    members.registers("w1", "a", 1, 0).unwrap();
+    let session = members.registers("w1", "a", 1, 0).unwrap();
     members.answered(HighWaterMark { journal_seq: 70, ..start("w1", "a", 1) });
     assert_eq!(answered(&members), 0, "a link may end though the worker goes on");
+    members.hung_up(session);
     members.registers("w1", "a", 2, 1).unwrap();
     assert_eq!(answered(&members), 70);
     members.answered(HighWaterMark { journal_seq: 60, ..start("w1", "a", 2) });
@@ -202,8 +203,9 @@ fn a_reconnected_worker_stays_a_member_and_a_restarted_one_is_judged_again() {
     members.forms(1, &THREE);
     members.registers("w1", "u1", 1, 0).unwrap();
     assert!(members.finds("w1", "u1", 1, Soundness::Sound));
-    members.registers("w1", "u1", 1, 1).unwrap();
+    let session = members.registers("w1", "u1", 1, 1).unwrap();
     assert_eq!(members.sees("w1", 1).0, Standing::Member);
+    members.hung_up(session);
     members.registers("w1", "u1", 2, 2).unwrap();
     assert_eq!(members.sees("w1", 2).0, Standing::Joining);
     assert!(!members.finds("w1", "u1", 1, Soundness::Sound), "what the life before was is void");
@@ -254,7 +256,7 @@ const WALL: UnixMillis = UnixMillis(0);
 fn with_original() -> (Members, Session) {
     let mut members = members();
     members.forms(1, &THREE);
-    let session = members.register(Beat::upgraded("w1", "u1", 5), s(0), WALL).unwrap();
+    let session = members.register(Beat::plain("w1", "u1", 5), s(0), WALL).unwrap();
     members.finds("w1", "u1", 5, Soundness::Sound);
     (members, session)
 }
@@ -262,7 +264,7 @@ fn with_original() -> (Members, Session) {
 /// The heartbeat of a second, newly started process of w1, which runs on another machine but advertises the same
 /// address.
 fn second(boot_generation: u64) -> Beat {
-    let mut beat = Beat { source: Some([10, 0, 0, 9].into()), ..Beat::upgraded("w1", "u1", boot_generation) };
+    let mut beat = Beat { source: Some([10, 0, 0, 9].into()), ..Beat::plain("w1", "u1", boot_generation) };
     beat.report.is_newcomer = true;
     beat
 }
@@ -273,7 +275,7 @@ fn a_clone_is_refused_while_its_original_answers() {
         let (mut members, session) = with_original();
         assert!(members.challenge(&second(generation), s(0)));
         assert_eq!(members.take_challenge(&id("w1"), session), Some(generation));
-        let mut answer = Beat::upgraded("w1", "u1", 5);
+        let mut answer = Beat::plain("w1", "u1", 5);
         members.beat(session, answer.clone(), s(0), WALL).unwrap();
         let refused = members.register(second(generation), s(1), WALL);
         assert!(matches!(refused, Err(RegisterError::Contested { .. })), "that heartbeat may be an old one");
@@ -321,7 +323,7 @@ fn a_clone_that_another_frontend_has_refused_loses_its_place_and_gets_none() {
 #[test]
 fn a_snapshot_of_a_running_machine_does_not_set_its_original_back() {
     let (mut members, session) = with_original();
-    members.beat(session, Beat { journal_seq: 8, ..Beat::upgraded("w1", "u1", 5) }, s(1), WALL).unwrap();
+    members.beat(session, Beat { journal_seq: 8, ..Beat::plain("w1", "u1", 5) }, s(1), WALL).unwrap();
     members.register(second(5), s(1), WALL).unwrap_err();
     assert_eq!(members.registered()[0].mark.journal_seq, 8);
 }

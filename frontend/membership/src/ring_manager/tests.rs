@@ -7,7 +7,7 @@ use tercet_ring::detector::DetectorConfig;
 use tercet_ring::{ClusterIdentity, Member, REPLICAS};
 
 use super::super::beat::Beat;
-use super::super::members::Members;
+use super::super::members::{Members, Session};
 use super::*;
 
 const OURS: ClusterIdentity = ClusterIdentity(1);
@@ -24,6 +24,8 @@ fn id(id: &str) -> WorkerId {
 struct Rig {
     ring_manager: RingManager,
     members: Members,
+    /// The open heartbeat stream of each fake worker, by its id.
+    sessions: BTreeMap<String, Session>,
     workers: Vec<Registered>,
     registers: BTreeMap<WorkerId, RegisterState>,
     /// The high-water marks that each fake worker has stored about the others.
@@ -42,6 +44,7 @@ impl Rig {
         Self {
             ring_manager: RingManager::new(Incarnation(1), first.clone(), waits),
             members: Members::new(DetectorConfig::default(), first),
+            sessions: BTreeMap::new(),
             workers: Vec::new(),
             registers: BTreeMap::new(),
             marks: BTreeMap::new(),
@@ -69,7 +72,10 @@ impl Rig {
             opened_journal_seq: journal_seq,
             ..Beat::plain(worker, &format!("u-{worker}"), boot_generation)
         };
-        self.members.register(beat, self.now, UnixMillis(0)).unwrap();
+        // A restart would otherwise have to wait for the answer of the earlier process.
+        self.sessions.remove(worker).into_iter().for_each(|earlier| self.members.hung_up(earlier));
+        let session = self.members.register(beat, self.now, UnixMillis(0)).unwrap();
+        self.sessions.insert(worker.to_owned(), session);
     }
 
     /// Steps until nothing changes, and returns the calls that are due.

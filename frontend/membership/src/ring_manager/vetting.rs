@@ -36,8 +36,6 @@ pub enum Foreign {
          copy of another cluster, which `tercet recover` can save"
     )]
     UnclaimedRows,
-    #[error("its release cannot store this cluster's identity, and has to be upgraded")]
-    TooOld,
 }
 
 pub(super) fn named(identity: Option<ClusterIdentity>) -> String {
@@ -104,7 +102,7 @@ impl RingManager {
             }
         }
         if self.proposer.decided().is_none() {
-            self.choose_cluster(workers, now);
+            self.choose_cluster(now);
         }
         for worker in workers {
             let foreign = self.check_cluster(worker).and_then(|()| self.check_history(worker, workers, now));
@@ -123,9 +121,7 @@ impl RingManager {
     /// Adopts the configuration of the cluster that this frontend will serve, if one qualifies, and decides whether a
     /// new cluster may be founded. A frontend stores nothing, so it serves the first cluster of which a majority of the
     /// voters has registered.
-    fn choose_cluster(&mut self, workers: &[Registered], now: Duration) {
-        self.proposer
-            .found_with(self.first.identity.filter(|_| workers.iter().all(|worker| worker.knows_identity)));
+    fn choose_cluster(&mut self, now: Duration) {
         let may_serve = |config: &&Arc<RingConfig>| match config.voting_members().collect::<Vec<_>>()[..] {
             // One machine is a majority of itself, so the other workers get time to bring a larger one.
             [only] => {
@@ -178,8 +174,7 @@ impl RingManager {
         candidates.into_iter().max_by_key(|config| (self.present(config).count(), config.epoch))
     }
 
-    /// Fails if the worker belongs to another cluster than the chosen one, has rows of an unknown cluster, or cannot
-    /// store the cluster's identity.
+    /// Fails if the worker belongs to another cluster than the chosen one, or has rows of an unknown cluster.
     fn check_cluster(&self, worker: &Registered) -> Result<(), Foreign> {
         let Some(ours) = self.proposer.decided() else { return Ok(()) };
         let known = self.known.get(worker.id()).filter(|known| known.vetting.is_some());
@@ -188,16 +183,12 @@ impl RingManager {
             || ours.members.iter().any(|member| member.id == *worker.id() && member.uuid.is_empty());
         match known.and_then(Known::decided) {
             _ if mutants::on(Mutant::ForeignWorkerBelieved) => Ok(()),
-            Some(theirs)
-                if !theirs.is_same_cluster(ours)
-                    && (worker.knows_identity || !worker.voter().is_member(ours)) =>
-            {
+            Some(theirs) if !theirs.is_same_cluster(ours) => {
                 Err(Foreign::OtherCluster { theirs: theirs.identity, ours: ours.identity })
             }
             None if known.is_some_and(Known::has_unclaimed_rows) && takes_open_seat() => {
                 Err(Foreign::UnclaimedRows)
             }
-            _ if ours.identity.is_some() && !worker.knows_identity => Err(Foreign::TooOld),
             _ => Ok(()),
         }
     }

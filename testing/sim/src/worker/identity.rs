@@ -69,11 +69,7 @@ impl Worker {
             version: String::new(),
             symptoms: Vec::new(),
             jobs: Vec::new(),
-            report: Report {
-                database_commits: true,
-                features: tercet_common::message::KNOWS_IDENTITY,
-                ..Report::default()
-            },
+            report: Report { database_commits: true, ..Report::default() },
         })
     }
 

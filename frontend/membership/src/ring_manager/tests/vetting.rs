@@ -15,10 +15,10 @@ fn foreign(identity: Option<ClusterIdentity>, workers: &[&str]) -> RegisterState
 }
 
 impl Rig {
-    /// Registers workers of this release.
+    /// Registers workers, whose heartbeat streams end at once.
     fn start(&mut self, workers: &[&str], boot_generation: u64) {
         for worker in workers {
-            let beat = Beat::upgraded(worker, &format!("u-{worker}"), boot_generation);
+            let beat = Beat::plain(worker, &format!("u-{worker}"), boot_generation);
             let session = self.members.register(beat, self.now, UnixMillis(0)).unwrap();
             self.members.hung_up(session);
         }
@@ -38,13 +38,13 @@ impl Rig {
     fn switch_on(&mut self, worker: &str, register: RegisterState) {
         self.registers.insert(id(worker), register);
         self.members
-            .register(Beat::upgraded(worker, &format!("old-{worker}"), 5), self.now, UnixMillis(0))
+            .register(Beat::plain(worker, &format!("old-{worker}"), 5), self.now, UnixMillis(0))
             .unwrap();
     }
 
     /// Starts a worker that has given up its identity and its register, and has kept rows up to this epoch.
     fn start_with_rows(&mut self, worker: &str, epoch: u64) {
-        let mut beat = Beat::upgraded(worker, &format!("new-{worker}"), 1);
+        let mut beat = Beat::plain(worker, &format!("new-{worker}"), 1);
         beat.report.data_epoch = Epoch(epoch);
         self.registers.insert(id(worker), RegisterState::default());
         self.members.register(beat, self.now, UnixMillis(0)).unwrap();
@@ -54,7 +54,7 @@ impl Rig {
     fn lose_data(&mut self, workers: &[&str]) {
         self.now += ms(60_000);
         for worker in workers {
-            let beat = Beat::upgraded(worker, &format!("new-{worker}"), 1);
+            let beat = Beat::plain(worker, &format!("new-{worker}"), 1);
             self.members.register(beat, self.now, UnixMillis(0)).unwrap();
         }
     }
@@ -230,7 +230,7 @@ fn recover_is_named_if_an_earlier_release_has_founded_a_cluster_over_rows() {
     let mut rig = Rig::founded();
     rig.restart_frontend();
     for worker in THREE {
-        let mut beat = Beat::upgraded(worker, &format!("u-{worker}"), 2);
+        let mut beat = Beat::plain(worker, &format!("u-{worker}"), 2);
         beat.report.data_epoch = Epoch(5);
         rig.members.register(beat, rig.now, UnixMillis(0)).unwrap();
     }
@@ -328,22 +328,23 @@ fn voters_that_do_not_answer_keep_a_worker_waiting_only_for_a_while() {
 }
 
 #[test]
-fn a_cluster_gets_its_identity_once_all_its_parts_are_upgraded() {
-    let mut rig = Rig::formed(&THREE);
-    let before = rig.registers[&id("w1")].clone();
-    for (upgraded, is_allowed, ring) in
+fn a_stored_cluster_without_an_identity_gets_one_from_its_leader_once_all_members_have_registered() {
+    let mut rig = Rig::founded();
+    let founded = rig.ring_manager.decided().unwrap();
+    let decided = Some(Arc::new(RingConfig { identity: None, ..RingConfig::clone(founded) }));
+    let before = RegisterState { decided, ..RegisterState::default() };
+    rig.registers.values_mut().for_each(|register| *register = before.clone());
+    rig.restart_frontend();
+    for (started, is_allowed, ring) in
         [(&THREE[..2], true, (1, None)), (&THREE[2..], false, (1, None)), (&[], true, (2, Some(OURS)))]
     {
         rig.ring_manager.allow_identity(is_allowed);
-        rig.start(upgraded, 2);
-        rig.settle();
+        rig.start(started, 2);
+        rig.wait();
         assert_eq!(rig.ring(), Some(ring));
     }
-    // A former member has missed all that. It is welcome once it is upgraded too.
+    // A former member has missed all that, and is welcome.
     rig.registers.insert(id("w4"), before);
-    rig.registers("w4", 2, 0);
-    rig.settle();
-    rig.refuses("w4", Foreign::TooOld);
     rig.start(&["w4"], 3);
     rig.settle();
     assert_eq!(rig.registers[&id("w4")].number(), Epoch(2));
