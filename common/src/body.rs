@@ -7,18 +7,9 @@
 //!
 //! A body never changes. One that no row names any more is deleted after a while. The body of a value that is still
 //! in the transaction log is named by its [`Holder`]. See `docs/protocol/large-values.md#large-values`.
-//!
-//! Data of format 2 has large collections as append-only logs, whose bodies share a file. They are
-//! read and copied, but nothing is appended to them:
-//!
-//! ```text
-//! file at a worker   ┆ root: elements ┆ edits of one put ┆ edits of the next ┆
-//! bodies             └─────── a ──────┘
-//!                    └──────────────── b ────────────────┘
-//!                    └────────────────────────── c ──────────────────────────┘   what the row names
-//! ```
+//! Stored formats 1 and 2 have other layouts: see [`crate::earlier`].
 
-use crate::{Ballot, Database, Incarnation, Key, KeyHash, RowId, pages};
+use crate::{Database, Incarnation, Key, KeyHash, RowId, pages};
 
 /// The maximum length, in bytes, of a value that is sent and stored inside its row. A longer value becomes a body.
 pub const INLINE_BYTES_MAX: usize = 1024 * 1024;
@@ -33,50 +24,15 @@ pub struct BodyId {
     pub seq: u64,
 }
 
-/// Flag in `seq`: the body is stored in pieces outside the row. Real counters never get this high.
-const APART: u64 = 1 << 62;
-/// Flag in `seq`: the bytes are a log: elements, followed by edits.
-const LOG: u64 = 1 << 61;
-/// Flag in `seq`: the file was copied later to a worker that lacked the body.
-const COPY: u64 = 1 << 60;
+/// Flag in `seq`: the body is stored in pieces outside the row. Real counters never get this high. The
+/// next two bits are flags too: see [`crate::earlier`].
+pub(crate) const APART: u64 = 1 << 62;
 
 impl BodyId {
     /// Creates the id of a body that is stored in pieces outside its row. The frontend `incarnation` must give `seq` to
     /// no other body.
     pub fn new(incarnation: Incarnation, seq: u64) -> Self {
         Self { incarnation, seq: seq | APART }
-    }
-
-    /// Creates the id of a body that holds a collection as an append-only log ([`crate::value`]). The frontend
-    /// `incarnation` must give `seq` to no other body.
-    pub fn of_log(incarnation: Incarnation, seq: u64) -> Self {
-        Self { incarnation, seq: seq | APART | LOG }
-    }
-
-    pub fn is_log(self) -> bool {
-        self.seq & LOG != 0
-    }
-
-    /// The file id under which this body is copied to a worker that lacks it. The original file
-    /// there may have other bytes appended.
-    pub fn copy(self) -> Self {
-        Self { seq: self.seq | COPY, ..self }
-    }
-
-    /// The id of a large value stored inside its row, as older releases did. No other row can refer
-    /// to it.
-    pub fn in_row(ballot: Ballot) -> Self {
-        Self { incarnation: ballot.term.incarnation, seq: ballot.seq }
-    }
-
-    /// Whether this body has a layout of the stored formats 1 or 2: inside its row, or as a log. The next put of its
-    /// key gives the value a new body.
-    pub fn is_obsolete(self) -> bool {
-        self.is_in_row() || self.is_log()
-    }
-
-    pub fn is_in_row(self) -> bool {
-        self.seq & APART == 0
     }
 }
 
@@ -95,11 +51,6 @@ impl Body {
     /// Creates a reference to a body of `len` bytes that has a file of its own.
     pub fn new(id: BodyId, len: u64) -> Self {
         Self { id, len, root: id }
-    }
-
-    /// Whether this body was made by appending to an earlier body, whose file it shares.
-    pub fn is_grown(self) -> bool {
-        self.root != self.id && self.root != self.id.copy()
     }
 
     /// Whether both references name the same bytes (the same id and length), even if these lie in different files.
@@ -164,7 +115,7 @@ pub fn owner_of(key: &Key) -> RowId {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::PartitionId;
+    use crate::{Ballot, PartitionId};
 
     #[test]
     fn a_holder_lies_beside_its_key_and_keeps_its_stored_name() {

@@ -9,6 +9,7 @@ pub mod cache;
 mod checksum;
 pub mod clock;
 pub mod damage;
+pub mod earlier;
 mod encoding;
 pub mod key;
 pub mod listing;

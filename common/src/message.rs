@@ -3,21 +3,11 @@
 use std::time::Duration;
 
 use crate::damage::{Flaw, Vote};
+pub use crate::earlier::{KNOWS_COUNT_EXCEPTIONS, KNOWS_HOLDERS, KNOWS_LARGE_COUNTS, KNOWS_THIN_FRAMES};
 use crate::{
     Ballot, Body, Epoch, Incarnation, Key, PartitionId, Promise, Row, SyncReply, SyncRequest, VectorClock,
     WorkerIx,
 };
-
-/// The feature level of a worker that can leave up to 16,384 keys out of a count. Each level includes the lower
-/// ones, and release 0.2.0 has 5.
-pub const KNOWS_COUNT_EXCEPTIONS: u32 = 6;
-/// The feature level of a worker that can leave up to [`COUNT_EXCEPTIONS_MAX`] keys out of a count.
-pub const KNOWS_LARGE_COUNTS: u32 = 10;
-/// The feature level of a worker whose release can read the spool's thin frames. Workers never look into frames, but
-/// they are upgraded after all frontends, and that ends the time for a rollback.
-pub const KNOWS_THIN_FRAMES: u32 = 11;
-/// The feature level of a worker that keeps a body for its [holder](crate::body::Holder).
-pub const KNOWS_HOLDERS: u32 = 12;
 
 /// The most keys that a count can leave out. A transaction log of the usual size names fewer.
 pub const COUNT_EXCEPTIONS_MAX: usize = 1024 * 1024;

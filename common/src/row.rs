@@ -4,10 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::body::INLINE_BYTES_MAX;
 use crate::cache::{Footprint, allocated};
 use crate::value::{Hash, Open};
-use crate::{Ballot, Body, BodyId, Checksum, Database, Key, UnixMillis, Value, VectorClock, pages};
+use crate::{Ballot, Body, Checksum, Database, Key, UnixMillis, Value, VectorClock, pages};
 
 /// A version of a key as a put carries it, a replica stores it and a read returns it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -50,25 +49,6 @@ impl Row {
     /// Estimates the size in bytes of a row with this key and `data_len` bytes of data, as [`Self::weight`] does.
     pub fn weight_of(key: &Key, data_len: usize) -> usize {
         Self::FIXED_WEIGHT + key.as_bytes().len() + data_len
-    }
-
-    /// The row as it is sent: an oversized inline value, written by an older release, is replaced
-    /// by a body reference ([`crate::body`]).
-    pub fn outlined(&self) -> Self {
-        let content = match &self.content {
-            Content::Value { data_type, data, expires_at } if data.len() > INLINE_BYTES_MAX => {
-                let body = Body::new(BodyId::in_row(self.ballot), data.len() as u64);
-                Content::Large { data_type: *data_type, body, expires_at: *expires_at }
-            }
-            _ => return self.clone(),
-        };
-        Self {
-            key: self.key.clone(),
-            ballot: self.ballot,
-            clock: self.clock.clone(),
-            content,
-            checksum: None,
-        }
     }
 
     /// The row with its bytes in a buffer of its own. A row from the wire is a slice of the whole

@@ -525,6 +525,7 @@ impl TryFrom<v1::RingConfiguration> for RingConfig {
         let members: Vec<_> = config.members.into_iter().map(member).collect::<Result<_, WireError>>()?;
         let replicas = usize::try_from(config.replicas).unwrap_or(usize::MAX);
         let epoch = Epoch(bounded(config.epoch)?);
+        // Only the first builds of release 0.1.0 stored a configuration without its table.
         if config.partitions.is_empty() {
             return Ok(Self::new(config.cluster_id, epoch, replicas, members)?);
         }

@@ -7,6 +7,7 @@ mod active;
 pub mod clock;
 pub mod codec;
 pub mod convert;
+pub mod earlier;
 pub mod echo;
 pub mod jobs;
 pub mod life;

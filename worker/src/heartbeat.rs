@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::{Stream, stream};
 use tercet_common::Epoch;
-use tercet_common::message::KNOWS_HOLDERS;
+use tercet_common::earlier::KNOWS_HOLDERS;
 use tercet_monitoring::metrics::{DAMAGE_FOUND, DAMAGED_PARTITIONS};
 use tercet_monitoring::symptom::WithCauses;
 use tercet_proto::convert::partition_from_wire;

@@ -22,7 +22,7 @@ use tercet_proto::convert::{WireError, database_from_wire, partition_from_wire, 
 use tercet_proto::listing::{filter_of, keys_to_wire};
 use tercet_proto::sync::holes_to_wire;
 use tercet_proto::v1::replica_server::Replica as ReplicaService;
-use tercet_proto::{BATCH_BYTES_TARGET, BATCH_LEN_MAX, life, v1};
+use tercet_proto::{BATCH_BYTES_TARGET, BATCH_LEN_MAX, earlier, life, v1};
 use tercet_ring::ring_register::Ask;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -424,11 +424,11 @@ fn counts_to_wire(mut counts: Counts) -> v1::CountReply {
         bytes,
     };
     v1::CountReply {
-        heeds_exceptions: true,
         live,
         expiring,
         bytes,
         others: counts.into_iter().map(other).collect(),
+        ..earlier::blank_count()
     }
 }
 

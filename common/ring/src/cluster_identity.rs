@@ -26,9 +26,6 @@ impl FromStr for ClusterIdentity {
 
 impl RingConfig {
     /// Whether both configurations can be links of one cluster's chain.
-    ///
-    /// A cluster of release 0.4 or earlier has no identity until it is upgraded. Its configurations are
-    /// recognised by a worker that both name, since the uuids of workers are random too.
     pub fn is_same_cluster(&self, other: &Self) -> bool {
         let (earlier, later) = if self.epoch <= other.epoch { (self, other) } else { (other, self) };
         match (earlier.identity, later.identity) {
@@ -36,15 +33,8 @@ impl RingConfig {
             // A cluster never loses its identity.
             (Some(_), None) => false,
             (None, Some(_)) if earlier.epoch == later.epoch => false,
-            (None, _) => earlier.has_member_in(later),
+            (None, _) => crate::earlier::share_a_worker(earlier, later),
         }
-    }
-
-    fn has_member_in(&self, later: &Self) -> bool {
-        // The first builds of release 0.1 stored no uuids at all.
-        let has_uuids = self.members.iter().any(|member| !member.uuid.is_empty());
-        let mut telling = self.members.iter().filter(|member| !has_uuids || !member.uuid.is_empty());
-        telling.any(|member| later.members.iter().any(|other| member.is(&other.id, &other.uuid)))
     }
 }
 

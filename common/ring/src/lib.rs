@@ -4,6 +4,7 @@
 
 mod cluster_identity;
 pub mod detector;
+mod earlier;
 pub mod quorum;
 pub mod ring;
 pub mod ring_change;

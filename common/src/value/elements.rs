@@ -5,7 +5,7 @@
 //! log     2 ┆ name "a" data "1" ┆ name "b" data "2" ┆ name "b" data "3" ┆ name "a" removed
 //! ```
 //!
-//! Logs are only read. Earlier releases stored large collections that way.
+//! Logs are only read. Stored format 2 has large collections in that form.
 
 use bytes::Bytes;
 use smallvec::SmallVec;

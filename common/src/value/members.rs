@@ -184,7 +184,7 @@ impl<const LISTED: usize> Members<LISTED> {
         if is_compact && (cursor == 0 || !self.is_sorted) {
             return None;
         }
-        // Earlier releases gave out whole hashes.
+        // Releases up to 0.6.0 give out whole hashes as cursors.
         let cursor = if cursor >> CURSOR_BITS == 0 { cursor } else { cursor_of(cursor) };
         if self.is_sorted {
             let place = |key: &[u8]| cursor_of(split_number(key).0);

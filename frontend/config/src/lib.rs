@@ -1,5 +1,6 @@
 //! Declares the frontend's settings. The binary reads them from flags, the environment and a file.
 
+mod earlier;
 mod location;
 pub mod parse;
 mod protections;
@@ -27,7 +28,7 @@ pub use self::location::{Location, is_mistaken_path};
 use self::parse::*;
 pub use self::shared::SharedSetting;
 use self::shared::{
-    as_index_limit, as_location, as_seconds, as_text, as_word, as_yes_no, if_set, never, presence, unordered,
+    as_location, as_seconds, as_text, as_word, as_yes_no, if_set, never, presence, unordered,
 };
 
 settings! {
@@ -161,7 +162,7 @@ settings! {
         pub read_lease: Duration,
 
         /// Memory for search indexes [default: chosen from `memory-bytes`]
-        #[setting("search-memory-bytes", "SIZE", parse = bytes, compare = as_index_limit)]
+        #[setting("search-memory-bytes", "SIZE", parse = bytes, compare = earlier::as_index_limit)]
         /// [`Self::index_bytes_max`] gives the limit that applies.
         pub search_memory_bytes: Option<usize> = None,
 

@@ -64,12 +64,6 @@ pub(crate) fn as_text<T: Display>(value: &T) -> String {
     value.to_string()
 }
 
-/// Returns `search-memory-bytes` as it is compared. The default suits each machine, so it must not count as a
-/// difference. It is given as 1 GiB, because frontends of 0.6.0 report that size and no setting in the same way.
-pub(crate) fn as_index_limit(bytes: &Option<usize>) -> String {
-    bytes.unwrap_or(1 << 30).to_string()
-}
-
 pub(crate) fn as_yes_no(is_on: &bool) -> String {
     if *is_on { "yes" } else { "no" }.to_owned()
 }

@@ -10,6 +10,7 @@ use tercet_monitoring::jobs::JobStatus;
 pub use tercet_monitoring::status::{ArchiveStatus, Health, RefusedWorker};
 use tercet_monitoring::symptom::Symptom;
 
+use crate::earlier;
 use crate::health::Condition;
 use crate::replication::ReplicationStatus;
 
@@ -117,7 +118,10 @@ impl ClusterStatus {
     pub fn versions(&self) -> Versions<'_> {
         let mut parts = BTreeMap::<_, Vec<_>>::new();
         for frontend in &self.frontends {
-            parts.entry(frontend.version.as_deref().unwrap_or("0.1.0")).or_default().push(&*frontend.name);
+            parts
+                .entry(frontend.version.as_deref().unwrap_or(earlier::UNREPORTED_VERSION))
+                .or_default()
+                .push(&*frontend.name);
         }
         for worker in self.workers.iter().filter(|worker| worker.health != Health::Dead) {
             if let Some(version) = &worker.version {
@@ -397,10 +401,9 @@ pub struct WorkerStatus {
 }
 
 impl WorkerStatus {
-    /// Whether the worker has handed over all its partitions on an operator's order. Frontends of release 0.5 and
-    /// earlier do not report `was_drained`, so the role counts too.
+    /// Whether the worker has handed over all its partitions on an operator's order.
     pub fn is_drained(&self) -> bool {
-        self.partitions == 0 && (self.was_drained || self.role == Role::Leaving)
+        self.partitions == 0 && (self.was_drained || earlier::was_drained(self))
     }
 }
 

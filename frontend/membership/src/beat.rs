@@ -17,6 +17,8 @@ use tercet_ring::RingConfig;
 use tercet_ring::ring::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, VIRTUAL_NODES_MAX};
 use tercet_ring::ring_change::Space;
 
+use crate::ring_manager::earlier;
+
 /// The maximum length of a worker's uuid or version string in a heartbeat, in bytes.
 pub const TEXT_BYTES_MAX: usize = 64;
 
@@ -80,7 +82,7 @@ pub struct Report {
     pub keys: u64,
     /// The highest epoch of any row or promise when the worker started, or 0 if its database was unused.
     pub data_epoch: Epoch,
-    /// The worker's feature level, to be compared with the `KNOWS_…` constants in `common/src/message.rs`.
+    /// The worker's feature level, to be compared with the `KNOWS_…` constants in `common/src/earlier.rs`.
     pub features: u32,
     /// Whether any frontend has told the worker, since its previous heartbeat, that it is the active frontend.
     pub hears_active: bool,
@@ -202,8 +204,7 @@ impl Beat {
                     refuses_copies: space.refuses_copies,
                 }),
                 keys: health.keys,
-                // A worker of release 0.5 or earlier tells only whether it has rows.
-                data_epoch: Epoch(message.data_epoch.unwrap_or(u64::from(health.keys > 0))),
+                data_epoch: Epoch(message.data_epoch.unwrap_or_else(|| earlier::data_epoch(&health))),
                 features: message.features,
                 hears_active: message.hears_active,
                 has_one_frontend: message.frontends == 1,

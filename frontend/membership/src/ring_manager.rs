@@ -21,6 +21,7 @@
 //! detected after a crash (see [`super::witnesses`]). Each [`RingManager::remind`] causes one call per
 //! member, with only the marks that changed.
 
+pub(crate) mod earlier;
 mod obstacle;
 mod vetting;
 
@@ -398,28 +399,6 @@ impl RingManager {
         names.into_iter().for_each(|(nth, uuid)| next.members[nth].uuid.clone_from(uuid));
         // If a newer configuration was decided, this runs again once that one is in force.
         let _ = self.proposer.propose(Arc::new(next), now);
-    }
-
-    /// Sets whether this frontend may propose an identity for a cluster of an earlier release that has none. Pass
-    /// `true` only if this frontend leads.
-    pub fn allow_identity(&mut self, is_allowed: bool) {
-        self.may_add_identity = is_allowed;
-    }
-
-    /// Proposes an identity for a cluster of an earlier release, once all its members have registered.
-    fn add_identity(&mut self, workers: &[Registered], now: Duration) {
-        let identity = self.first.identity.filter(|_| self.may_add_identity);
-        let Some(ring) =
-            self.proposer.in_force().filter(|ring| ring.identity.is_none() && identity.is_some())
-        else {
-            return;
-        };
-        let is_registered = |member: &Member| workers.iter().any(|it| *it.id() == member.id);
-        if self.proposer.is_idle() && ring.members.iter().all(is_registered) {
-            let next = RingConfig { identity, epoch: Epoch(ring.epoch.0 + 1), ..RingConfig::clone(ring) };
-            // If a newer configuration was decided, this runs again once that one is in force.
-            let _ = self.proposer.propose(Arc::new(next), now);
-        }
     }
 
     /// Schedules a reminder with the others' high-water marks for every member, and reads one worker again in case

@@ -60,14 +60,13 @@ impl Driver {
             has_workers: hears.max().unwrap_or(self.workers.are_alive),
             is_stopping: self.is_stopping,
             claim: self.claim.clone(),
-            knows_identity: true,
             keeping: Some(retention::of(config)),
             settings: Some(self.settings.clone()),
             clock_skew_seconds: self.membership.clock_skew(),
             cluster_identity: self.ring.as_ref().and_then(|ring| Some(ring.identity?.0)),
             symptoms: tercet_proto::symptom::to_wire(&self.health.symptoms),
             tenures: tenures.collect(),
-            ..Report::default()
+            ..tercet_proto::earlier::blank_report()
         }
     }
 

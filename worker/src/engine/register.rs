@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use prost::Message;
 use tercet_common::sync::PeerProgress;
 use tercet_proto::convert::{WireError, register_from_record};
-use tercet_proto::v1;
+use tercet_proto::{earlier, v1};
 use tercet_ring::RingConfig;
 use tercet_ring::ring_register::{Ask, RegisterState};
 use tracing::{info, warn};
@@ -43,9 +43,7 @@ pub(super) fn register_from_store(kept: &RingRegister) -> Result<RegisterState, 
     if state.decided.is_some() || state.vote.is_some() {
         return Ok(state);
     }
-    // The format of releases without ring changes, which stored just one configuration.
-    let first = v1::RingConfiguration::decode(bytes.as_slice()).map_err(malformed)?;
-    Ok(RegisterState { decided: Some(Arc::new(first.try_into()?)), ..state })
+    Ok(RegisterState { decided: Some(Arc::new(earlier::only_configuration(bytes)?)), ..state })
 }
 
 fn register_to_store(state: &RegisterState) -> RingRegister {

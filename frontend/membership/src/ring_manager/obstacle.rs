@@ -11,7 +11,7 @@ use super::RingManager;
 use super::vetting::named;
 use crate::witnesses::Soundness;
 
-const WAY_OUT: &str = "`tercet recover` is the way out";
+pub(super) const WAY_OUT: &str = "`tercet recover` is the way out";
 /// Advice that is appended to a message about lost data. A worker that has only set its records aside looks like one
 /// that has lost them, so the operator has to check its log.
 const TAKE_BACK: &str =
@@ -92,22 +92,6 @@ impl RingManager {
                 "{count} of {PARTITIONS} partitions have no majority, because {}; if their disks will not come \
                  back, {WAY_OUT}{TAKE_BACK}",
                 self.describe(lost)
-            )
-        })
-    }
-
-    /// Returns a message if most voters have rows from a higher epoch than `config`. Release 0.5 and earlier could
-    /// found a cluster over such rows, which then refuse all its writes.
-    fn earlier_rows(&self, config: &RingConfig) -> Option<String> {
-        let is_ahead = |member: &Member| {
-            self.known.get(&member.id).is_some_and(|known| {
-                known.data_epoch > config.epoch && known.decided().is_some() && !known.has_gone_past(config)
-            })
-        };
-        config.has_majority(is_ahead).then(|| {
-            format!(
-                "the stored cluster ({}) was founded over the rows of an earlier one; {WAY_OUT}",
-                named(config.identity)
             )
         })
     }

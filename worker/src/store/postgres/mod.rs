@@ -27,6 +27,7 @@ mod control;
 mod count;
 mod digest;
 mod disk;
+mod earlier;
 mod error;
 pub(super) mod examine;
 mod excerpts;
@@ -311,7 +312,7 @@ impl PostgresStore {
             history::restore(&control, timeout).await?;
         }
         let bulk = Bulk::on(&control, target, &self.monitor).await?;
-        if open::has_bulk_migrations(&control, timeout).await? {
+        if earlier::has_bulk_migrations(&control, timeout).await? {
             bulk.check_room(MIGRATING)?;
         }
         let migrating = Box::pin(open::migrate(&mut control, target));

@@ -113,14 +113,6 @@ pub(super) async fn migrate(client: &mut Client, target: &Target) -> Result<(), 
     within(timeout, set_up(client, Role::Control, target)).await
 }
 
-/// Whether migrations are due that write in proportion to the data. The last such migration is number 13, which creates
-/// `tercet.size_of`. The later ones need almost no space, so they may run on a disk that is nearly full.
-pub(super) async fn has_bulk_migrations(client: &Client, timeout: Duration) -> Result<bool, StoreError> {
-    const ARE_DUE: &str = "SELECT to_regclass('tercet.entry') IS NOT NULL \
-        AND to_regprocedure('tercet.size_of(bytea, bytea, bigint)') IS NULL";
-    Ok(within(timeout, client.query_one(ARE_DUE, &[])).await?.get(0))
-}
-
 /// Runs migration 15 if it is the next one. It creates `tercet.hole` and updates it at once, which PostgreSQL refuses if
 /// a publication covers all tables. A released migration cannot change, since databases record its checksum. So the
 /// table gets its replica identity here.

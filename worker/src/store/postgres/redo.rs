@@ -31,7 +31,7 @@ use super::super::{RowAddress, RowOutcome, StoreError, place_of};
 use super::columns::{HashColumn, RowColumns, checksum_column, signed, unsigned};
 use super::commit::{UPSERT_ROWS, execute_or_reopen, outcomes, prepared};
 use super::connect::within;
-use super::{Session, count, new_keys};
+use super::{Session, count, earlier, new_keys};
 
 /// The greatest weight, in bytes, of a batch of rows that is applied to the table.
 const APPLY_BYTES: usize = 512 * 1024;
@@ -63,11 +63,6 @@ pub(super) const APPEND: &str =
 /// planned while the table is empty, a join would run the subquery once for each row.
 pub(super) const TRIM: &str = "DELETE FROM tercet.redo WHERE seq = ANY (ARRAY( \
      SELECT seq FROM tercet.redo WHERE seq < $1::bigint ORDER BY seq LIMIT $2::bigint))";
-
-/// The statement that deletes those of the given rows that have no header checksum. Such a row is from before release
-/// 0.4, and so older than any logged row that has a checksum, whatever ballot it claims.
-const DELETE_UNCHECKED: &str = "DELETE FROM tercet.entry WHERE header_checksum IS NULL \
-     AND (partition, key_hash) IN (SELECT * FROM unnest($1::smallint[], $2::bytea[]))";
 
 /// A request to apply all rows of these partitions.
 pub(super) struct Settle {
@@ -339,9 +334,7 @@ pub(super) async fn replay(client: &Client, applied: &[u64], timeout: Duration) 
         if within(timeout, client.execute(&statement, &rows.params())).await? < part.len() as u64 {
             let checked = part.iter().filter(|(_, row)| row.checksum.is_some());
             let checked = RowColumns::new(checked.map(|(place, row)| (*place, &**row)))?;
-            if within(timeout, client.execute(DELETE_UNCHECKED, &[&checked.partition, &checked.hash])).await?
-                > 0
-            {
+            if earlier::delete_unchecked(client, &checked, timeout).await? {
                 within(timeout, client.execute(&statement, &checked.params())).await?;
             }
         }

@@ -2,7 +2,7 @@
 
 use super::super::bulk::Bulk;
 use super::super::error::statement_error;
-use super::super::{footprint, open, rebuild, shortage, vacuum};
+use super::super::{earlier, footprint, open, rebuild, shortage, vacuum};
 use super::*;
 use crate::store::Disk;
 
@@ -144,14 +144,14 @@ async fn bulk_work_is_ended_at_its_floor_and_not_begun_again() {
 async fn only_the_migrations_of_an_existing_table_up_to_number_13_need_room() {
     let mut client = connect(&TestPostgres::shared().create_database()).await;
     let timeout = std::time::Duration::from_secs(60);
-    assert_eq!(open::has_bulk_migrations(&client, timeout).await, Ok(false));
+    assert_eq!(earlier::has_bulk_migrations(&client, timeout).await, Ok(false));
     client.batch_execute("CREATE SCHEMA tercet").await.unwrap();
     for (version, are_due) in [(5, true), (12, true), (13, false)] {
         let mut runner =
             open::migrations::migrations::runner().set_target(refinery::Target::Version(version));
         runner.set_migration_table_name("tercet.schema_history");
         runner.run_async(&mut client).await.unwrap();
-        assert_eq!(open::has_bulk_migrations(&client, timeout).await, Ok(are_due), "{version}");
+        assert_eq!(earlier::has_bulk_migrations(&client, timeout).await, Ok(are_due), "{version}");
     }
 }
 

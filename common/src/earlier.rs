@@ -1,0 +1,100 @@
+//! Code that only earlier releases and their stored formats need.
+//!
+//! **Feature levels.** Each worker reports a level, which includes the lower ones. A frontend uses a feature only once
+//! all workers have its level. Release 0.5.0 reports 9, and 0.6.0 reports 10. The lower levels belong to releases that
+//! [`crate::release`] refuses.
+//!
+//! **Bodies.** Format 1 has large values inside their rows. Format 2 has large collections as append-only logs, whose
+//! bodies share a file. They are read and copied, but nothing is appended to them:
+//!
+//! ```text
+//! file at a worker   ┆ root: elements ┆ edits of one put ┆ edits of the next ┆
+//! bodies             └─────── a ──────┘
+//!                    └──────────────── b ────────────────┘
+//!                    └────────────────────────── c ──────────────────────────┘   what the row names
+//! ```
+//!
+//! Two branches stay in the private code that they belong to: `value/elements.rs` decodes the logs of format 2, and
+//! `value/members.rs` accepts the scan cursors of 0.5.0 and 0.6.0.
+
+use crate::body::{APART, INLINE_BYTES_MAX};
+use crate::{Ballot, Body, BodyId, Content, Incarnation, Row};
+
+/// The feature level of a worker that can leave up to 16,384 keys out of a count, as release 0.5.0 can.
+pub const KNOWS_COUNT_EXCEPTIONS: u32 = 6;
+/// The feature level of a worker that can leave up to [`crate::message::COUNT_EXCEPTIONS_MAX`] keys out of a count.
+/// Release 0.5.0 lacks it.
+pub const KNOWS_LARGE_COUNTS: u32 = 10;
+/// The feature level of a worker whose release can read the spool's thin frames, which 0.5.0 and 0.6.0 cannot. Workers
+/// never look into frames, but they are upgraded after all frontends, and that ends the time for a rollback.
+pub const KNOWS_THIN_FRAMES: u32 = 11;
+/// The feature level of a worker that keeps a body for its [holder](crate::body::Holder). Releases 0.5.0 and 0.6.0 lack
+/// it.
+pub const KNOWS_HOLDERS: u32 = 12;
+
+/// Flag in [`BodyId::seq`], for format 2: the bytes are a log, that is elements followed by edits.
+const LOG: u64 = 1 << 61;
+/// Flag in [`BodyId::seq`], for format 2: the file was copied later to a worker that lacked the body.
+const COPY: u64 = 1 << 60;
+
+impl BodyId {
+    /// Creates the id of a body that holds a collection as an append-only log, as format 2 has it. The frontend
+    /// `incarnation` must give `seq` to no other body.
+    pub fn of_log(incarnation: Incarnation, seq: u64) -> Self {
+        Self { incarnation, seq: seq | APART | LOG }
+    }
+
+    /// Whether this body is a log of format 2.
+    pub fn is_log(self) -> bool {
+        self.seq & LOG != 0
+    }
+
+    /// The file id under which this log of format 2 is copied to a worker that lacks it. The original file there may
+    /// have other bytes appended.
+    pub fn copy(self) -> Self {
+        Self { seq: self.seq | COPY, ..self }
+    }
+
+    /// The id of a large value that is stored inside its row, as in format 1. No other row can refer to it.
+    pub fn in_row(ballot: Ballot) -> Self {
+        Self { incarnation: ballot.term.incarnation, seq: ballot.seq }
+    }
+
+    /// Whether this body is stored inside its row, as in format 1.
+    pub fn is_in_row(self) -> bool {
+        self.seq & APART == 0
+    }
+
+    /// Whether this body has a layout of the stored formats 1 or 2: inside its row, or as a log. The next put of its
+    /// key gives the value a new body.
+    pub fn is_obsolete(self) -> bool {
+        self.is_in_row() || self.is_log()
+    }
+}
+
+impl Body {
+    /// Whether this body was made by appending to an earlier body, whose file it shares. Only format 2 has such bodies.
+    pub fn is_grown(self) -> bool {
+        self.root != self.id && self.root != self.id.copy()
+    }
+}
+
+impl Row {
+    /// The row as it is sent: an oversized inline value of format 1 is replaced by a [body](crate::body) reference.
+    pub fn outlined(&self) -> Self {
+        let content = match &self.content {
+            Content::Value { data_type, data, expires_at } if data.len() > INLINE_BYTES_MAX => {
+                let body = Body::new(BodyId::in_row(self.ballot), data.len() as u64);
+                Content::Large { data_type: *data_type, body, expires_at: *expires_at }
+            }
+            _ => return self.clone(),
+        };
+        Self {
+            key: self.key.clone(),
+            ballot: self.ballot,
+            clock: self.clock.clone(),
+            content,
+            checksum: None,
+        }
+    }
+}

@@ -1,0 +1,28 @@
+//! Code that only earlier releases and their stored formats need.
+//!
+//! One branch stays in [`crate::convert`]: a ring configuration of release 0.1.0 may lack its table of partitions.
+
+use prost::Message;
+use tercet_ring::RingConfig;
+
+use crate::convert::WireError;
+use crate::{frontends, v1};
+
+/// Returns an empty report with the flag that a leader of 0.5.0 or 0.6.0 waits for before it gives its cluster an
+/// identity.
+pub fn blank_report() -> frontends::Report {
+    frontends::Report { knows_identity: true, ..Default::default() }
+}
+
+/// Returns an empty count with the flag without which a frontend of 0.5.0 or 0.6.0 distrusts a count that has
+/// exceptions.
+pub fn blank_count() -> v1::CountReply {
+    v1::CountReply { heeds_exceptions: true, ..Default::default() }
+}
+
+/// Decodes a worker's ring register as the first builds of release 0.1.0 stored it. They had no ring changes, and kept
+/// just one configuration.
+pub fn only_configuration(register: &[u8]) -> Result<RingConfig, WireError> {
+    let malformed = |_| WireError::Malformed("the bytes of the ring register");
+    v1::RingConfiguration::decode(register).map_err(malformed)?.try_into()
+}
