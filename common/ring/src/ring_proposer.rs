@@ -109,16 +109,6 @@ pub struct StaleProposal {
     pub proposed: Epoch,
 }
 
-/// How far the cluster is from having a configuration in force.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Progress {
-    /// The number of voting members that have completed the present step. `needed` is the number that must.
-    pub confirmed: usize,
-    pub needed: usize,
-    /// The voting members that have not completed the present step.
-    pub missing: Vec<WorkerId>,
-}
-
 /// One frontend's Paxos proposer.
 #[derive(Debug)]
 pub struct Proposer {
@@ -301,15 +291,6 @@ impl Proposer {
         bootstrap.into_iter().chain(proposal).min()
     }
 
-    pub fn progress(&self) -> Progress {
-        let Some(wanted) = self.decided.as_ref().or(self.attempt.as_ref().map(|a| &a.electors)) else {
-            let nobody = Progress { confirmed: 0, needed: 0, missing: vec![] };
-            let listed = self.bootstrap.as_ref();
-            return listed.map_or(nobody, |listed| self.count(listed, |state| state.decided.is_none()));
-        };
-        self.count(wanted, |state| state.number() >= wanted.config.epoch)
-    }
-
     /// Advances the attempt as far as the known answers allow.
     pub fn tick(&mut self, now: Duration) {
         // Each pass starts, advances or ends an attempt. A decision takes three.
@@ -342,20 +323,20 @@ impl Proposer {
         trusted.filter_map(|(voter, seen)| Some((electors.index_of(voter)?, seen.state.as_ref()?)))
     }
 
-    fn count(&self, electors: &Electorate, done: impl Fn(&RegisterState) -> bool) -> Progress {
+    /// Counts the voting members of `electors` whose answers are `done`. Returns that count, and the number of all voting
+    /// members.
+    fn count(&self, electors: &Electorate, done: impl Fn(&RegisterState) -> bool) -> (usize, usize) {
         let mut missing = electors.voters.to_vec();
         for (index, _) in self.answers(electors).filter(|(_, state)| done(state)) {
             missing[index] = false;
         }
-        let named = electors.config.members.iter().zip(missing).filter(|(_, missing)| *missing);
-        let missing: Vec<_> = named.map(|(member, _)| member.id.clone()).collect();
         let voters = electors.voters.iter().filter(|votes| **votes).count();
-        Progress { confirmed: voters - missing.len(), needed: majority(voters), missing }
+        (voters - missing.iter().filter(|is_missing| **is_missing).count(), voters)
     }
 
     fn is_majority(&self, electors: &Electorate, done: impl Fn(&RegisterState) -> bool) -> bool {
-        let Progress { confirmed, needed, .. } = self.count(electors, done);
-        confirmed >= needed
+        let (confirmed, voters) = self.count(electors, done);
+        confirmed >= majority(voters)
     }
 
     fn learn(&mut self, decided: Electorate) {
@@ -426,13 +407,13 @@ impl Proposer {
     /// majority reports having no configuration, and the others have either done so too or had their grace period.
     fn bootstrap(&mut self, now: Duration) -> Option<Arc<RingConfig>> {
         let listed = self.bootstrap.as_ref()?;
-        let Progress { confirmed, needed, missing } = self.count(listed, |state| state.decided.is_none());
-        if confirmed < needed {
+        let (confirmed, voters) = self.count(listed, |state| state.decided.is_none());
+        if confirmed < majority(voters) {
             self.blank_since = None;
             return None;
         }
         let since = *self.blank_since.get_or_insert(now);
-        if !missing.is_empty() && now < since.saturating_add(self.grace) {
+        if confirmed < voters && now < since.saturating_add(self.grace) {
             return None;
         }
         let mut config = RingConfig::clone(&listed.config);

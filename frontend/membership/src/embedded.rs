@@ -16,7 +16,7 @@ use tercet_common::time::{self, Reference};
 use tercet_monitoring::metrics;
 use tercet_retry::backoff::BackoffPolicy;
 use tercet_ring::RingConfig;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 use tonic::{Code, Status};
 
@@ -24,7 +24,7 @@ use super::beat::described;
 use super::members::Registered;
 use super::ring_manager::{CALLS_MAX, Call, Kind, Reply, Reread, RingManager, Taken, Waits, WorkerCall};
 use super::shared::Shared;
-use super::{Formation, MembershipError, Timing};
+use super::{MembershipError, Timing};
 
 /// Runs the ring manager and accepts proposals for new configurations.
 pub struct Embedded {
@@ -34,7 +34,6 @@ pub struct Embedded {
     bootstrap: Arc<RingConfig>,
     ring_manager: Mutex<RingManager>,
     proposed: Notify,
-    formation: watch::Sender<Formation>,
 }
 
 /// A guard that withdraws a proposed ring configuration when its proposer stops waiting, unless a worker may already
@@ -55,12 +54,7 @@ impl Embedded {
         let Timing { form_grace, witness_grace, .. } = shared.timing;
         let waits = Waits { form: form_grace, witness: witness_grace, retry };
         let ring_manager = RingManager::new(shared.incarnation, bootstrap.clone(), waits);
-        let formation = watch::Sender::new(Formation::Forming { confirmed: 0, needed: 0 });
-        Self { shared, bootstrap, ring_manager: Mutex::new(ring_manager), proposed: Notify::new(), formation }
-    }
-
-    pub(super) fn formation(&self) -> watch::Receiver<Formation> {
-        self.formation.subscribe()
+        Self { shared, bootstrap, ring_manager: Mutex::new(ring_manager), proposed: Notify::new() }
     }
 
     #[cfg(test)]
@@ -260,19 +254,9 @@ impl Embedded {
         }
     }
 
-    /// Publishes the ring configuration in force, if it is new, and the progress of forming the cluster.
+    /// Publishes the ring configuration in force, if it is new.
     fn publish(&self) {
-        let (in_force, progress) = {
-            let ring_manager = self.ring_manager.lock();
-            (ring_manager.in_force().cloned(), ring_manager.progress())
-        };
-        let formation = match &in_force {
-            Some(_) => Formation::Formed,
-            None => {
-                let (confirmed, needed) = progress;
-                Formation::Forming { confirmed, needed }
-            }
-        };
+        let in_force = self.ring_manager.lock().in_force().cloned();
         if let Some(config) = in_force.filter(|config| config.epoch > self.shared.epoch()) {
             if self.shared.epoch() == Epoch(0) {
                 self.compare_with_settings(&config);
@@ -288,11 +272,6 @@ impl Embedded {
             self.shared.change(|members, _, _| members.set_ring(config.clone()));
             self.shared.ring.send_replace(Some(config));
         }
-        self.formation.send_if_modified(|shown| {
-            let changed = *shown != formation;
-            *shown = formation;
-            changed
-        });
     }
 
     fn compare_with_settings(&self, config: &RingConfig) {

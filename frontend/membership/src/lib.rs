@@ -96,18 +96,6 @@ pub enum MembershipError {
     Stopped,
 }
 
-/// Whether the cluster has a ring configuration in force, and so can be used.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Formation {
-    /// Too few members are present or know the configuration: `confirmed` workers have completed the current step, and
-    /// `needed` must.
-    Forming {
-        confirmed: usize,
-        needed: usize,
-    },
-    Formed,
-}
-
 /// Why membership could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -167,8 +155,7 @@ pub struct MembershipHandle {
 }
 
 /// Opens the gRPC listener and begins to form the cluster of `config.workers`. Returns at once: see
-/// [`MembershipHandle::ring`] and [`MembershipHandle::formation`]. The listener serves `routes`
-/// too.
+/// [`MembershipHandle::ring`]. The listener serves `routes` too.
 pub fn start(
     config: &Config,
     incarnation: Incarnation,
@@ -242,11 +229,6 @@ impl MembershipHandle {
     /// The configuration in force; `None` until the cluster has formed.
     pub fn ring(&self) -> watch::Receiver<Option<Arc<RingConfig>>> {
         self.shared.ring.subscribe()
-    }
-
-    /// Subscribes to whether the cluster has formed, and if not, how many workers are still needed.
-    pub fn formation(&self) -> watch::Receiver<Formation> {
-        self.embedded.formation()
     }
 
     /// Subscribes to the state of all workers. A new view is published after every heartbeat, registration and change

@@ -32,8 +32,7 @@ use std::time::Duration;
 use tercet_common::sync::HighWaterMark;
 use tercet_common::{Epoch, Incarnation, WorkerId};
 use tercet_retry::backoff::{Backoff, BackoffPolicy};
-use tercet_ring::quorum::majority;
-use tercet_ring::ring_proposer::{Progress, Proposer, StaleProposal, Voter};
+use tercet_ring::ring_proposer::{Proposer, StaleProposal, Voter};
 use tercet_ring::ring_register::{self, Ask, RegisterState};
 use tercet_ring::{Member, RingConfig};
 
@@ -592,15 +591,6 @@ impl RingManager {
     /// Returns the newest ring configuration that is known to be decided. It may not be in force yet.
     pub fn decided(&self) -> Option<&Arc<RingConfig>> {
         self.proposer.decided()
-    }
-
-    /// Returns how many workers have completed the current step towards a configuration in force, and how many must.
-    pub fn progress(&self) -> (usize, usize) {
-        if let Some(config) = self.awaited() {
-            return (self.present(config).count(), majority(config.voting_members().count()));
-        }
-        let Progress { confirmed, needed, .. } = self.proposer.progress();
-        (confirmed, needed)
     }
 
     /// Whether no ring configuration is being proposed or waits to be put in force.

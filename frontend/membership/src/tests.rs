@@ -272,7 +272,6 @@ async fn registered_members_form_the_cluster() {
         assert_eq!(worker.knows(), 1);
     }
     assert_eq!(beating[0].beat().await.unwrap().epoch, 1);
-    assert_eq!(*frontend.formation().borrow(), Formation::Formed);
 }
 
 #[tokio::test]

@@ -116,7 +116,6 @@ fn a_majority_forms_after_the_grace_and_the_rest_is_told_later() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[1]);
     cluster.settle();
     assert_eq!(cluster.proposer.wakes_at(), None, "one is no majority");
-    assert_eq!(cluster.proposer.progress().confirmed, 1);
     cluster.join(2, RegisterState::default());
     cluster.settle();
     assert_eq!((cluster.in_force(), cluster.proposer.wakes_at()), (None, Some(GRACE)));
@@ -162,7 +161,6 @@ fn a_known_configuration_overrides_the_configured_workers() {
     cluster.join(9, known.clone());
     cluster.settle();
     assert_eq!(cluster.in_force(), None, "of its members, only w2 is there");
-    assert_eq!(cluster.proposer.progress().missing, [voter(1).id, voter(5).id]);
     cluster.join(1, known);
     assert!(cluster.settle() <= 3);
     assert_eq!(cluster.in_force(), force(4, "w1, w2, w5"));
@@ -278,7 +276,6 @@ fn a_joint_configuration_is_found_again_without_the_dead_and_the_joining_replica
     cluster.join(9, known());
     cluster.settle();
     assert_eq!(cluster.in_force(), None, "a joining replica does not make it two");
-    assert_eq!(cluster.proposer.progress().missing, [voter(2).id, voter(3).id]);
     cluster.leave(9);
     cluster.join(3, known());
     cluster.settle();
