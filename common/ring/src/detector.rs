@@ -1,6 +1,6 @@
 //! The failure detector: judges by their heartbeats which workers are alive.
 //!
-//! A worker beats every [`DetectorConfig::interval`] and says in each beat whether its database has
+//! A worker beats at a fixed interval and says in each beat whether its database has
 //! just committed something. The verdict follows from two ages, that of the last beat and that of
 //! the last beat with a commit:
 //!
@@ -23,10 +23,9 @@ use std::time::Duration;
 
 use tercet_common::WorkerId;
 
-/// The failure detector's timing: the heartbeat interval, and the silences after which a worker is suspect and dead.
+/// The failure detector's timing: the silences after which a worker is suspect and dead.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DetectorConfig {
-    interval: Duration,
     suspect_after: Duration,
     dead_after: Duration,
 }
@@ -40,11 +39,6 @@ pub enum DetectorError {
 }
 
 impl DetectorConfig {
-    /// The default heartbeat interval.
-    pub const INTERVAL: Duration = Duration::from_secs(2);
-    /// The default silence after which a worker is dead.
-    pub const TIMEOUT: Duration = Duration::from_secs(6);
-
     /// Creates a configuration in which a worker is suspect after two missed heartbeats plus a quarter interval for the
     /// network, and dead after `timeout`. Fails if `interval` is zero, or if `timeout` is not the longer of the two
     /// times.
@@ -56,25 +50,14 @@ impl DetectorConfig {
         if timeout <= suspect_after {
             return Err(DetectorError::TimeoutTooShort { timeout, suspect_after });
         }
-        Ok(Self { interval, suspect_after, dead_after: timeout })
-    }
-
-    pub fn interval(&self) -> Duration {
-        self.interval
-    }
-
-    pub fn dead_after(&self) -> Duration {
-        self.dead_after
+        Ok(Self { suspect_after, dead_after: timeout })
     }
 }
 
+/// The timing for the default heartbeat interval of 2 s.
 impl Default for DetectorConfig {
     fn default() -> Self {
-        Self {
-            interval: Self::INTERVAL,
-            suspect_after: Duration::from_millis(4_500),
-            dead_after: Self::TIMEOUT,
-        }
+        Self { suspect_after: Duration::from_millis(4_500), dead_after: Duration::from_secs(6) }
     }
 }
 
@@ -131,10 +114,6 @@ pub struct Detector {
 impl Detector {
     pub fn new(config: DetectorConfig) -> Self {
         Self { config, workers: BTreeMap::new() }
-    }
-
-    pub fn config(&self) -> &DetectorConfig {
-        &self.config
     }
 
     /// Records a heartbeat. `commits` says whether its test commit succeeded.

@@ -143,11 +143,6 @@ impl QuorumTracker {
         self.sets().any(|set| set.has_acked(member))
     }
 
-    /// The replicas that have acknowledged, each once.
-    pub fn acked(&self) -> impl Iterator<Item = u16> + '_ {
-        self.members().filter(|m| self.has_acked(*m))
-    }
-
     /// Iterates over the partition's replicas, old and new, naming each once.
     pub fn members(&self) -> impl Iterator<Item = u16> + '_ {
         let new = self.new.iter().flat_map(|set| &set.members).filter(|m| !self.set.members.contains(m));
@@ -247,7 +242,7 @@ mod tests {
         for (what, old, new, answers) in examples {
             let mut tracker = QuorumTracker::joint(old, new);
             let trace = play(&mut tracker, answers);
-            let acked: Vec<_> = tracker.acked().collect();
+            let acked: Vec<_> = tracker.members().filter(|member| tracker.has_acked(*member)).collect();
             writeln!(
                 table,
                 "{what}: {old:?} + {new:?}: {trace}acked {acked:?} needed {} available {}",
@@ -275,7 +270,7 @@ mod tests {
         let mut tracker = QuorumTracker::new(&[1, 2, 3]);
         play(&mut tracker, &[1, 1, 9, 1, -9]);
         assert!(!tracker.reached() && !tracker.unreachable());
-        assert_eq!(tracker.acked().collect::<Vec<_>>(), [1]);
+        assert_eq!(tracker.members().filter(|member| tracker.has_acked(*member)).collect::<Vec<_>>(), [1]);
         play(&mut tracker, &[-2, -2, -2]);
         assert!(!tracker.unreachable());
         assert!(!QuorumTracker::new(&[4, 4, 4]).reached());

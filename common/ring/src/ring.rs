@@ -142,41 +142,12 @@ impl Ring {
         &self.members
     }
 
-    /// Each member's intended share, in the order of [`Ring::members`].
-    pub fn ownership(&self) -> Vec<Ownership> {
-        let mut owned = vec![Ownership::default(); self.members.len()];
-        for list in self.lists.chunks_exact(self.copies) {
-            owned[list[0]].primaries += 1;
-            for member in list {
-                owned[*member].replicas += 1;
-            }
-        }
-        for ownership in &mut owned {
-            ownership.replica_share = ownership.replicas as f64 / self.lists.len() as f64;
-            ownership.primary_share = ownership.primaries as f64 / f64::from(PARTITIONS);
-        }
-        owned
+    /// Returns the number of partitions of which each member is to be a replica, in the order of [`Ring::members`].
+    pub fn replica_counts(&self) -> Vec<usize> {
+        let mut counts = vec![0; self.members.len()];
+        self.lists.iter().for_each(|member| counts[*member] += 1);
+        counts
     }
-
-    /// Measures how unevenly the ring spreads replicas and primaries over its members.
-    pub fn skew(&self) -> Skew {
-        let weights: u32 = self.members.iter().map(|m| m.virtual_nodes).sum();
-        let mut skew = Skew { replicas: 0.0, primaries: 0.0 };
-        for (member, owned) in self.members.iter().zip(self.ownership()) {
-            let fair = f64::from(member.virtual_nodes) / f64::from(weights);
-            skew.replicas = skew.replicas.max(owned.replica_share / fair);
-            skew.primaries = skew.primaries.max(owned.primary_share / fair);
-        }
-        skew
-    }
-}
-
-/// The fullest member's load divided by its fair share, which is its part of all virtual nodes. 1.0
-/// is even.
-#[derive(Clone, Copy, PartialEq, Debug)]
-pub struct Skew {
-    pub replicas: f64,
-    pub primaries: f64,
 }
 
 /// Chooses a partition's replicas from the members met clockwise on the ring, preferring members of zones that it has
@@ -246,6 +217,17 @@ mod tests {
         Ring::build(members, REPLICAS).unwrap()
     }
 
+    /// Returns the number of partitions in which each member comes first.
+    fn primary_counts(ring: &Ring) -> Vec<usize> {
+        let count = |member| PartitionId::all().filter(|id| ring.preference_list(*id)[0] == member).count();
+        (0..ring.members().len()).map(count).collect()
+    }
+
+    /// Returns the highest of these counts of equally weighted members, divided by their mean. 1.0 is even.
+    fn skew(counts: &[usize]) -> f64 {
+        (counts.iter().max().unwrap() * counts.len()) as f64 / counts.iter().sum::<usize>() as f64
+    }
+
     /// Computes a preference list by the plain rule in the module's comment, comparing all tokens for every partition.
     fn naive(members: &[Member], replicas: usize, partition: PartitionId) -> Vec<usize> {
         let from = partition_token(partition);
@@ -311,15 +293,14 @@ mod tests {
             }
             let share = f64::from(to_new) / (REPLICAS as f64 * f64::from(PARTITIONS));
             let ideal = 1.0 / (n as f64 + 1.0);
-            let skew = after.skew();
             writeln!(
                 table,
                 "{n} -> {}   {:5.1} % (ideal {:4.1} %)   {among_others:20}   {:24.2}   {:25.2}",
                 n + 1,
                 share * 100.0,
                 ideal * 100.0,
-                skew.replicas,
-                skew.primaries,
+                skew(&after.replica_counts()),
+                skew(&primary_counts(&after)),
             )
             .unwrap();
         }
@@ -333,7 +314,7 @@ mod tests {
         let ring = ring(&workers(4));
         let lists: Vec<_> =
             (0..8).map(|p| ring.preference_list(PartitionId::new(p * 128).unwrap())).collect();
-        let owned: Vec<_> = ring.ownership().iter().map(|o| (o.replicas, o.primaries)).collect();
+        let owned: Vec<_> = ring.replica_counts().into_iter().zip(primary_counts(&ring)).collect();
         let format = format!(
             "w1#0 {:016x}\nw1#127 {:016x}\npartition 1 {:016x}\nevery 128th list {lists:?}\nowned {owned:?}",
             virtual_node_token(&w1, 0),
@@ -358,16 +339,15 @@ mod tests {
     fn fewer_members_than_replicas_hold_everything() {
         let ring = ring(&workers(2));
         assert!(PartitionId::all().all(|p| ring.preference_list(p).len() == 2));
-        assert!(ring.ownership().iter().all(|o| o.replicas == usize::from(PARTITIONS)));
+        assert_eq!(ring.replica_counts(), [usize::from(PARTITIONS); 2]);
     }
 
     #[test]
     fn weight_decides_the_share() {
         let members =
             [member("big", 512, ""), member("a", 128, ""), member("b", 128, ""), member("c", 128, "")];
-        let shares: Vec<_> =
-            Ring::build(&members, 1).unwrap().ownership().iter().map(|o| o.primary_share).collect();
-        assert!(shares[1..].iter().all(|s| shares[0] > 2.5 * s), "{shares:?}");
+        let shares = primary_counts(&Ring::build(&members, 1).unwrap());
+        assert!(shares[1..].iter().all(|share| 2 * shares[0] > 5 * share), "{shares:?}");
     }
 
     #[test]

@@ -326,7 +326,6 @@ impl RingConfig {
         }
         for ownership in &mut owned {
             ownership.replica_share = ownership.replicas as f64 / f64::from(total.max(1));
-            ownership.primary_share = ownership.primaries as f64 / f64::from(PARTITIONS);
         }
         owned
     }
@@ -339,10 +338,8 @@ pub struct Ownership {
     /// comes first.
     pub replicas: usize,
     pub primaries: usize,
-    /// The member's fraction of all replicas of all partitions, from 0 to 1. `primary_share` is the fraction of
-    /// partitions in which it comes first.
+    /// The member's fraction of all replicas of all partitions, from 0 to 1.
     pub replica_share: f64,
-    pub primary_share: f64,
 }
 
 fn check_set(set: &Replicas, members: usize, replicas: usize) -> Result<(), &'static str> {

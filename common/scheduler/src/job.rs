@@ -2,26 +2,8 @@
 
 use std::time::Duration;
 
-/// The class of a job. The third class, interactive commands, never waits for the scheduler.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Class {
-    /// Large work that a client has asked for.
-    Bulk,
-    /// Work that the cluster does by itself.
-    Upkeep,
-}
-
-impl Class {
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Bulk => "bulk",
-            Self::Upkeep => "upkeep",
-        }
-    }
-}
-
 macro_rules! jobs {
-    ($($job:ident = $name:literal, $class:ident, $weight:literal, $floor:literal, $purpose:literal;)*) => {
+    ($($job:ident = $name:literal, $weight:literal, $floor:literal, $purpose:literal;)*) => {
         /// A kind of work that yields to interactive commands.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub enum Job { $(#[doc = $purpose] $job),* }
@@ -39,10 +21,6 @@ macro_rules! jobs {
                 match self { $(Self::$job => $purpose),* }
             }
 
-            pub const fn class(self) -> Class {
-                match self { $(Self::$job => Class::$class),* }
-            }
-
             /// The job's window at a share of one.
             pub(crate) const fn weight(self) -> f64 {
                 match self { $(Self::$job => $weight),* }
@@ -57,29 +35,30 @@ macro_rules! jobs {
 }
 
 jobs! {
-    // The columns are the name, the class, the weight, the floor and the purpose.
-    BulkCommands = "bulk-commands", Bulk, 2.0, 1.25, "Runs long pipelines and large commands.";
-    LargeValues = "large-values", Bulk, 1.0, 1.0, "Moves the pieces of large strings.";
-    Backup = "backup", Bulk, 1.0, 1.0, "Reads all keys for a backup, an export or a new follower.";
-    SiteCopy = "site-copy", Bulk, 1.0, 0.5, "Copies all keys to a second site.";
-    IndexBuild = "index-build", Bulk, 2.0, 1.0, "Reads the documents of a search index.";
-    Checkpoint = "checkpoint", Upkeep, 1.0, 0.5, "Moves changes from the transaction log to their keys.";
-    Copy = "copy", Upkeep, 1.0, 0.5, "Copies partitions to their new workers.";
-    Repair = "repair", Upkeep, 1.0, 0.5, "Repairs copies that are damaged or have missed writes.";
-    UncertainWrites = "uncertain-writes", Upkeep, 1.0, 0.5, "Settles the uncertain writes of earlier frontends.";
-    Expiry = "expiry", Upkeep, 1.0, 0.5, "Deletes expired keys.";
-    Collection = "collection", Upkeep, 1.0, 0.25, "Deletes the tombstones of deleted keys.";
-    FlushedKeys = "flushed-keys", Upkeep, 0.5, 0.15, "Deletes the keys of flushed databases.";
-    KeyCount = "key-count", Upkeep, 0.5, 0.5, "Estimates the number of keys, for INFO and the status.";
-    PageSearch = "page-search", Upkeep, 0.25, 0.25, "Looks for the unused pages of large values.";
-    BaseBackup = "base-backup", Upkeep, 0.25, 0.1, "Writes all keys to the archive.";
-    FieldSearch = "field-search", Upkeep, 0.25, 0.1, "Looks for hashes whose fields expire.";
-    Scrub = "scrub", Upkeep, 0.125, 0.05, "Checks every stored byte against its checksum.";
-    Comparison = "comparison", Upkeep, 0.125, 0.05, "Compares the copies of each partition, as a routine.";
-    RedoLog = "redo-log", Upkeep, 0.2, 0.1, "Moves rows from a worker's redo log to its table.";
-    Journal = "journal", Upkeep, 0.2, 0.1, "Deletes the oldest rows of a worker's journal.";
-    Purge = "purge", Upkeep, 0.2, 0.05, "Deletes the rows that a worker no longer needs.";
-    Vacuum = "vacuum", Upkeep, 0.5, 0.125, "Makes the room of a worker's deleted rows reusable.";
+    // The columns are the name, the weight, the floor and the purpose. Bulk work, which a client has asked for:
+    BulkCommands = "bulk-commands", 2.0, 1.25, "Runs long pipelines and large commands.";
+    LargeValues = "large-values", 1.0, 1.0, "Moves the pieces of large strings.";
+    Backup = "backup", 1.0, 1.0, "Reads all keys for a backup, an export or a new follower.";
+    SiteCopy = "site-copy", 1.0, 0.5, "Copies all keys to a second site.";
+    IndexBuild = "index-build", 2.0, 1.0, "Reads the documents of a search index.";
+    // Upkeep, which the cluster does by itself:
+    Checkpoint = "checkpoint", 1.0, 0.5, "Moves changes from the transaction log to their keys.";
+    Copy = "copy", 1.0, 0.5, "Copies partitions to their new workers.";
+    Repair = "repair", 1.0, 0.5, "Repairs copies that are damaged or have missed writes.";
+    UncertainWrites = "uncertain-writes", 1.0, 0.5, "Settles the uncertain writes of earlier frontends.";
+    Expiry = "expiry", 1.0, 0.5, "Deletes expired keys.";
+    Collection = "collection", 1.0, 0.25, "Deletes the tombstones of deleted keys.";
+    FlushedKeys = "flushed-keys", 0.5, 0.15, "Deletes the keys of flushed databases.";
+    KeyCount = "key-count", 0.5, 0.5, "Estimates the number of keys, for INFO and the status.";
+    PageSearch = "page-search", 0.25, 0.25, "Looks for the unused pages of large values.";
+    BaseBackup = "base-backup", 0.25, 0.1, "Writes all keys to the archive.";
+    FieldSearch = "field-search", 0.25, 0.1, "Looks for hashes whose fields expire.";
+    Scrub = "scrub", 0.125, 0.05, "Checks every stored byte against its checksum.";
+    Comparison = "comparison", 0.125, 0.05, "Compares the copies of each partition, as a routine.";
+    RedoLog = "redo-log", 0.2, 0.1, "Moves rows from a worker's redo log to its table.";
+    Journal = "journal", 0.2, 0.1, "Deletes the oldest rows of a worker's journal.";
+    Purge = "purge", 0.2, 0.05, "Deletes the rows that a worker no longer needs.";
+    Vacuum = "vacuum", 0.5, 0.125, "Makes the room of a worker's deleted rows reusable.";
 }
 
 impl Job {

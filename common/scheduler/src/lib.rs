@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use self::core::{Answers, Core, INTERVAL};
 pub use self::core::{Backlog, JobState};
-pub use self::job::{Class, Job};
+pub use self::job::Job;
 
 /// A handle to the scheduler of a frontend or a worker. Cheap to clone.
 #[derive(Clone)]

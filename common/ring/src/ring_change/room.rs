@@ -175,8 +175,7 @@ fn partitions_held(situation: &Situation<'_>) -> Vec<usize> {
 /// Returns the number of partitions that each of `members` would hold in a ring built from them. The result is empty if
 /// they do not form a valid ring.
 fn shares(members: &[Member], replicas: usize) -> Vec<usize> {
-    let ownership = Ring::build(members, replicas).map(|ring| ring.ownership()).unwrap_or_default();
-    ownership.iter().map(|owned| owned.replicas).collect()
+    Ring::build(members, replicas).map(|ring| ring.replica_counts()).unwrap_or_default()
 }
 
 /// The members that are neither dead nor being drained.
@@ -231,7 +230,7 @@ impl<'a> Budget<'a> {
             let shortfall = for_share.or_else(|| disks.shortfall_for_more(&member.id, gains[ix]));
             (*place, Account { left, spare, shortfall })
         };
-        let shares = ring.ownership().into_iter().map(|owned| owned.replicas);
+        let shares = ring.replica_counts();
         Self { members, accounts: places.iter().zip(shares).map(account).collect(), shortfall: None }
     }
 
