@@ -78,6 +78,11 @@ impl From<SyncRequest> for v1::Sync {
     fn from(request: SyncRequest) -> Self {
         use v1::sync::Op;
         let p = |partition: PartitionId| u32::from(partition.get());
+        let with_hashes = |partition, epoch: Epoch, hashes: &[KeyHash]| v1::SyncHashes {
+            partition: p(partition),
+            epoch: epoch.0,
+            hashes: hashes_to_wire(hashes.iter()),
+        };
         let op = match request {
             SyncRequest::Digest { partition, epoch, from, limit } => {
                 let from = place_to_wire(Some(from));
@@ -88,22 +93,17 @@ impl From<SyncRequest> for v1::Sync {
                 Op::Summary(v1::SyncDigest { partition: p(partition), epoch: epoch.0, from, limit: 0 })
             }
             SyncRequest::Look { partition, epoch, hashes } => {
-                let hashes = hashes_to_wire(hashes.iter());
-                Op::Look(v1::SyncHashes { partition: p(partition), epoch: epoch.0, hashes })
+                Op::Look(with_hashes(partition, epoch, &hashes))
             }
             SyncRequest::Fetch { partition, epoch, hashes } => {
-                let hashes = hashes_to_wire(hashes.iter());
-                Op::Fetch(v1::SyncHashes { partition: p(partition), epoch: epoch.0, hashes })
+                Op::Fetch(with_hashes(partition, epoch, &hashes))
             }
             SyncRequest::Verify { partition, epoch, hashes } => {
-                let hashes = hashes_to_wire(hashes.iter());
-                Op::Verify(v1::SyncHashes { partition: p(partition), epoch: epoch.0, hashes })
+                Op::Verify(with_hashes(partition, epoch, &hashes))
             }
-            SyncRequest::CheckFiles { partition, epoch } => Op::CheckFiles(v1::SyncHashes {
-                partition: p(partition),
-                epoch: epoch.0,
-                hashes: Bytes::new(),
-            }),
+            SyncRequest::CheckFiles { partition, epoch } => {
+                Op::CheckFiles(with_hashes(partition, epoch, &[]))
+            }
             SyncRequest::Mend { partition, epoch, mending } => {
                 let (versions, checksums): (Vec<_>, _) =
                     mending.checksums.into_iter().map(|(hash, ballot, sum)| ((hash, ballot), sum.0)).unzip();

@@ -24,7 +24,7 @@ use super::barrier::Generation;
 use super::copying::{Copied, Copying};
 use super::sync_job::Mutation;
 use super::{Replica, RowId, Ticket};
-use crate::store::{CommitOutcome, Damage, PartitionChange, RowOutcome, StoreError};
+use crate::store::{CommitOutcome, Damage, PartitionChange, RowOutcome};
 
 /// Identifies a running change to a partition, from [`Replica::next_change`] until its outcome is given to
 /// [`Replica::on_change`].
@@ -224,14 +224,7 @@ impl Replica {
                 }
             }
             CommitOutcome::Aborted(error) => {
-                match error {
-                    StoreError::DiskFull(_) => self.stop_writing(),
-                    StoreError::Unreachable(_)
-                    | StoreError::Refused(_)
-                    | StoreError::Broken(_)
-                    | StoreError::Io(_) => self.lose(),
-                    StoreError::Timeout(_) | StoreError::Failed(_) | StoreError::Damaged(_) => {}
-                }
+                self.note_abort(&error);
                 ReplicaReply::Refused(Refusal::Unavailable)
             }
             // Mark the store as lost before ending the change, as in `on_commit`.

@@ -257,15 +257,7 @@ impl Replica {
                 }
             }
             CommitOutcome::Aborted(error) => {
-                match error {
-                    // The waiting writes would fail as well.
-                    StoreError::DiskFull(_) => self.stop_writing(),
-                    StoreError::Unreachable(_)
-                    | StoreError::Refused(_)
-                    | StoreError::Broken(_)
-                    | StoreError::Io(_) => self.lose(),
-                    StoreError::Timeout(_) | StoreError::Failed(_) | StoreError::Damaged(_) => {}
-                }
+                self.note_abort(&error);
                 self.end_all(taken, ReplicaReply::Refused(Refusal::Unavailable));
             }
             // Close first, so that a prepare waiting for these writes is not answered as if they
@@ -279,6 +271,16 @@ impl Replica {
         }
         for partition in touched {
             self.release(partition);
+        }
+    }
+
+    /// Reacts to the error with which the store has aborted a transaction.
+    pub(super) fn note_abort(&mut self, error: &StoreError) {
+        if error.needs_reopening() {
+            self.lose();
+        } else if matches!(error, StoreError::DiskFull(_)) {
+            // The waiting writes would fail as well.
+            self.stop_writing();
         }
     }
 
