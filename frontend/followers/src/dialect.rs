@@ -9,7 +9,7 @@ use tercet_effects::{FollowerFeatures, Omission, push_command, push_edit, push_e
 use tercet_runner::rows::entry_of;
 
 use crate::backlog::Moment;
-use crate::wire;
+use crate::{earlier, wire};
 
 /// The size, in bytes, at which a chunk of the stream takes no further transaction.
 pub(crate) const CHUNK_BYTES: usize = 512 * 1024;
@@ -59,13 +59,10 @@ impl Dialect {
     /// Encodes a heartbeat in this dialect. It shows the follower that the source is alive, and makes the follower
     /// acknowledge how far it has come.
     pub(crate) fn heartbeat(self, moment: Moment) -> Bytes {
-        if let Self::Redis(_) = self {
-            return command(&[b"REPLCONF", b"GETACK", b"*"]);
+        match self {
+            Self::Redis(_) => command(&[b"REPLCONF", b"GETACK", b"*"]),
+            Self::Tercet => earlier::heartbeat(moment),
         }
-        let mut steps = Vec::new();
-        wire::push_moment(&mut steps, moment);
-        // The importer has to copy the users before it lets the follower know of a demotion.
-        command(&[if moment.is_demoted { b"DEMOTED" } else { b"APPLY" }, &steps])
     }
 }
 

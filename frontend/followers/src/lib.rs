@@ -11,6 +11,7 @@
 mod apply;
 mod backlog;
 mod dialect;
+mod earlier;
 mod encoder;
 mod feed;
 mod lineage;

@@ -1,11 +1,11 @@
 //! Sends a follower all keys as they were at one offset of the stream.
 //!
-//! Redis gets an RDB file. Tercet gets `BEGIN identity role`, any number of `LOAD steps`, and `FINISH steps`.
+//! Redis gets an RDB file. An importer of release 0.5 gets the commands that [`crate::earlier`] describes.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tercet_changes::{ChangeStep, Event};
+use tercet_changes::Event;
 use tercet_commands::rdb::restore_functions;
 use tercet_common::{Content, UnixMillis};
 use tercet_config::Config;
@@ -14,29 +14,27 @@ use tercet_core::transactions::names;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use crate::backlog::{Moment, Position};
-use crate::dialect::{CHUNK_BYTES, Dialect, command};
+use crate::backlog::Position;
+use crate::dialect::{CHUNK_BYTES, Dialect};
 use crate::encoder::{Format, OpenSnapshot, SnapshotEncoder};
 use crate::feed::{FollowerSender, Stop};
 use crate::rdb::{MarkedFile, RdbFile, TemporaryFile};
-use crate::site::identity;
 use crate::stream::{Channel, Stream};
-use crate::wire;
 
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct Snapshot {
-    coordinator: Coordinator,
+    pub(crate) coordinator: Coordinator,
     keys: SnapshotEncoder,
     pub(crate) channel: Arc<Channel>,
     pub(crate) position: Position,
     /// The time at which the snapshot was requested, which is never later than its cut.
-    time: UnixMillis,
+    pub(crate) time: UnixMillis,
     /// The stored function libraries. Like `indexes` and `field_expiry`, they are read just after the cut. The
     /// stream replaces them whole, so a later version does no harm.
-    functions: Content,
-    indexes: Content,
-    field_expiry: Content,
+    pub(crate) functions: Content,
+    pub(crate) indexes: Content,
+    pub(crate) field_expiry: Content,
 }
 
 impl Snapshot {
@@ -124,28 +122,7 @@ impl Snapshot {
         Ok(())
     }
 
-    async fn send_steps(&mut self, out: &FollowerSender) -> Result<(), Stop> {
-        let coordinator = &self.coordinator;
-        out.send(command(&[
-            b"BEGIN",
-            identity(coordinator).as_bytes(),
-            coordinator.role().name().as_bytes(),
-        ]))
-        .await?;
-        self.send_keys(out, |steps| command(&[b"LOAD", &steps]).into()).await?;
-        let mut last = Vec::new();
-        for (key, content) in [
-            (names::functions(), &self.functions),
-            (names::indexes(), &self.indexes),
-            (names::field_expiry(), &self.field_expiry),
-        ] {
-            wire::push_step(&mut last, &ChangeStep::Put { key, content: content.clone() });
-        }
-        wire::push_moment(&mut last, Moment { time: self.time, is_demoted: false });
-        out.send(command(&[b"FINISH", &last])).await
-    }
-
-    async fn send_keys(
+    pub(crate) async fn send_keys(
         &mut self,
         out: &FollowerSender,
         mut frame: impl FnMut(Vec<u8>) -> Vec<u8>,

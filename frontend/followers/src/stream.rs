@@ -20,9 +20,9 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::backlog::{Backlog, Moment, Position};
 use crate::dialect::{CHUNK_BYTES, Dialect, Encoded};
+use crate::earlier::identity;
 use crate::feed::SILENCE_MAX;
 use crate::sequencer::{Ready, Sequencer};
-use crate::site::identity;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// The time for which writes gather before they are added to the backlogs, so that a busy cluster sends few and

@@ -8,7 +8,6 @@ use tercet_common::{Content, DataType, Database, Databases, Key, UnixMillis};
 use tercet_proto::frontends::follower_step::Action;
 use tercet_proto::frontends::{FollowerMoment, FollowerStep};
 
-use crate::backlog::Moment;
 use crate::dialect::CHUNK_BYTES;
 
 /// The most steps that are decoded at once: four times the number of keys in the largest transaction.
@@ -30,7 +29,8 @@ pub(crate) enum KeyStep {
     Edit { edits: Bytes, expires_at: Option<UnixMillis> },
 }
 
-fn push(out: &mut Vec<u8>, database: Database, action: Action, rest: FollowerStep) {
+/// Appends a step with this action in this database. `rest` has its other fields.
+pub(crate) fn push(out: &mut Vec<u8>, database: Database, action: Action, rest: FollowerStep) {
     let step = FollowerStep { database: database.get().into(), action: Some(action), ..rest };
     step.encode_length_delimited(out).expect("a vector grows");
 }
@@ -92,15 +92,6 @@ pub(crate) fn push_step(out: &mut Vec<u8>, step: &ChangeStep) {
             push(out, *one, Action::SwapWith(other.get().into()), FollowerStep::default())
         }
     }
-}
-
-pub(crate) fn push_moment(out: &mut Vec<u8>, Moment { time, is_demoted }: Moment) {
-    push(
-        out,
-        Database::ZERO,
-        Action::Moment(FollowerMoment { time_ms: time.0, is_demoted, ..FollowerMoment::default() }),
-        FollowerStep::default(),
-    );
 }
 
 /// Returns `moment` without its claim that the source is demoted, for when writes have followed it. Writes may mean

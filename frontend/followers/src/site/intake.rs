@@ -110,9 +110,21 @@ impl Site {
         self.check_admitted(seen.as_ref(), frame).await?;
         let source = frame.upstream[0].clone();
         self.leave_own_sites(&source, frame.is_foreign).await;
-        let mut transaction = self.lock_exclusively().await?;
+        let transaction = self.lock_exclusively().await?;
         let before = self.progress_in(&transaction);
         self.check_admitted(before.as_ref(), frame).await?;
+        self.start_following(transaction, source, frame, before).await
+    }
+
+    /// Makes the cluster a follower of `source`, and stores the progress of `frame`. A frame that begins a copy also
+    /// gets staging databases. `transaction` must be exclusive, and `before` the progress that it has found.
+    pub(crate) async fn start_following(
+        &self,
+        mut transaction: Transaction,
+        source: String,
+        frame: &SiteFrame,
+        before: Option<FollowerProgress>,
+    ) -> Result<(), Failure> {
         self.shared.copy_horizon_ms.store(0, Ordering::SeqCst);
         let staging = match frame.kind() {
             Kind::Begin => transaction.find_staging().await?.ok_or_else(|| refusal(TOO_FEW_SPARES))?,
@@ -124,7 +136,7 @@ impl Site {
 
     /// Stops keeping changes for the cluster that is to be the source. If that `is_foreign`, and so may lack writes of
     /// this cluster, the other sites are kept from giving those up too.
-    async fn leave_own_sites(&self, source: &str, is_foreign: bool) {
+    pub(crate) async fn leave_own_sites(&self, source: &str, is_foreign: bool) {
         let Some(spool) = self.spool() else { return };
         spool.forget(source).await;
         if is_foreign {
@@ -145,7 +157,10 @@ impl Site {
 
     /// Fails if the cluster takes writes and either was promoted or has keys, since following would discard its data.
     /// Clients' writes do not change the cursor, so comparing cursors does not cover this case.
-    async fn check_blank_or_read_only(&self, progress: Option<&FollowerProgress>) -> Result<(), Failure> {
+    pub(crate) async fn check_blank_or_read_only(
+        &self,
+        progress: Option<&FollowerProgress>,
+    ) -> Result<(), Failure> {
         match self.coordinator.role() {
             Role::Primary if progress.is_some() => Err(refusal(keeps_data("this cluster was promoted"))),
             Role::Primary if !self.is_empty().await? => {
@@ -155,73 +170,13 @@ impl Site {
         }
     }
 
-    /// Prepares for a snapshot in the stream of release 0.5, which has no history. The identity `source` has no white
-    /// space.
-    pub async fn begin(&self, source: String, is_primary: bool, cursor: &str) -> Result<(), Failure> {
-        // Asked first, so that a misdirected importer holds no client up.
-        self.check_source(&source, is_primary, self.progress().await?.as_ref()).await?;
-        self.leave_own_sites(&source, self.coordinator.role() == Role::Demoted).await;
-        let mut transaction = self.lock_exclusively().await?;
-        let before = self.progress_in(&transaction);
-        self.check_source(&source, is_primary, before.as_ref()).await?;
-        self.shared.copy_horizon_ms.store(0, Ordering::SeqCst);
-        let staging = transaction.find_staging().await?.ok_or_else(|| refusal(TOO_FEW_SPARES))?;
-        transaction.set_role(Role::Follower { source, staging }).await?;
-        let frame = SiteFrame { to: cursor.to_owned(), ..SiteFrame::default() };
-        Ok(self.commit(transaction, Vec::new(), progress_after(&frame, before.unwrap_or_default())).await?)
-    }
-
-    /// Fails unless this cluster may load a snapshot of `source`. This is the part of [`crate::lineage::admit`] that
-    /// the stream of release 0.5 allows.
-    async fn check_source(
-        &self,
-        source: &str,
-        is_primary: bool,
-        progress: Option<&FollowerProgress>,
-    ) -> Result<(), Failure> {
-        // The source may be an earlier state of the present one, or a frontend that has yet to be upgraded.
-        if progress.is_some_and(|progress| progress.mark.is_some()) {
-            let reason = "this cluster may have writes that its source lacks, which release 0.5 cannot tell: upgrade the source and the importer";
-            return Err(CommandError::text(format!("TRYAGAIN {}", keeps_data(reason))).into());
-        }
-        let guard = progress.and_then(|progress| progress.demotion.as_ref()).filter(|it| it.is_guarded);
-        Err(refusal(match self.coordinator.role() {
-            _ if source == self.identity() => "the source is this cluster, or a clone of it".to_owned(),
-            Role::Follower { source: own, .. } if own != source => keeps_data(format_args!(
-                "this cluster follows cluster {own}, but the source is cluster {source}"
-            )),
-            // It may be this cluster's own follower, and lack its last writes.
-            Role::Demoted if !is_primary => {
-                "a demoted cluster follows only one that takes writes; promote the source first".to_owned()
-            }
-            Role::Demoted if guard.is_some_and(|demotion| demotion.heir != source) => {
-                keeps_data("the source was not promoted from this cluster, so it may lack writes")
-            }
-            _ => return self.check_blank_or_read_only(progress).await,
-        }))
-    }
-
-    /// Applies the steps between two cursors of the stream of release 0.5, all or none. It may be repeated after any
-    /// error.
-    pub async fn apply(
+    /// Stores a frame. One without a place belongs to the stream of release 0.5, which has its moments among the steps.
+    pub(crate) async fn store(
         &self,
         part: Part,
-        (from, to): (&str, &str),
-        steps: Vec<u8>,
+        frame: &SiteFrame,
         applied: &mut Applied,
     ) -> Result<(), Failure> {
-        self.check_unsharded()?;
-        let frame = SiteFrame {
-            from: from.to_owned(),
-            to: to.to_owned(),
-            steps: steps.into(),
-            ..SiteFrame::default()
-        };
-        self.store(part, &frame, applied).await
-    }
-
-    /// Stores a frame. One without a place belongs to the stream of release 0.5, which has its moments among the steps.
-    async fn store(&self, part: Part, frame: &SiteFrame, applied: &mut Applied) -> Result<(), Failure> {
         let (steps, moment) = wire::decode(&frame.steps, self.coordinator.databases()).map_err(refusal)?;
         for step in &steps {
             match step {

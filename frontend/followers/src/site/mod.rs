@@ -28,6 +28,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 pub use self::intake::{Applied, Part};
+use crate::earlier::identity;
 use crate::stream::RETRY_AFTER;
 
 /// The cursor of progress that is damaged, or was made before a recovery. No importer continues from it.
@@ -56,13 +57,6 @@ struct Shared {
     has_field_expiry: AtomicBool,
 }
 
-/// Returns the cluster's identity. A cluster that is being upgraded from release 0.4 has none yet, so its name is
-/// returned.
-pub(crate) fn identity(coordinator: &Coordinator) -> String {
-    let status = coordinator.status();
-    status.identity.unwrap_or(status.cluster_id)
-}
-
 pub(crate) fn new_cursor() -> String {
     format!("{:032x}", rand::random::<u128>())
 }
@@ -71,7 +65,7 @@ fn age_ms(moment: FollowerMoment) -> u64 {
     UnixMillis::now().0.saturating_sub(moment.time_ms).try_into().unwrap_or(0)
 }
 
-fn refusal(text: impl std::fmt::Display) -> Failure {
+pub(crate) fn refusal(text: impl std::fmt::Display) -> Failure {
     CommandError::text(format!("ERR {text}")).into()
 }
 
@@ -96,7 +90,7 @@ impl Site {
 
     /// Returns this cluster's identity, which is cached at the first call. The cluster must be serving, or the identity
     /// may not be known yet.
-    fn identity(&self) -> &str {
+    pub(crate) fn identity(&self) -> &str {
         self.shared.identity.get_or_init(|| identity(&self.coordinator))
     }
 
@@ -240,11 +234,11 @@ impl Site {
         progress
     }
 
-    fn progress_in(&self, transaction: &Transaction) -> Option<FollowerProgress> {
+    pub(crate) fn progress_in(&self, transaction: &Transaction) -> Option<FollowerProgress> {
         transaction.get(&names::progress()).map(|row| self.decode(row))
     }
 
-    fn check_unsharded(&self) -> Result<(), Failure> {
+    pub(crate) fn check_unsharded(&self) -> Result<(), Failure> {
         match self.coordinator.shards() {
             Some(_) => Err(refusal("only a cluster of one shard can follow, or be demoted")),
             None => Ok(()),
@@ -253,7 +247,7 @@ impl Site {
 
     /// Begins a transaction that locks the stored progress. It first waits for clients' running commands, and keeps
     /// further ones out until it ends.
-    async fn lock_exclusively(&self) -> Result<Transaction, Failure> {
+    pub(crate) async fn lock_exclusively(&self) -> Result<Transaction, Failure> {
         self.check_unsharded()?;
         let coordinator = self.coordinator.excluding(vec![Databases::CLIENTS]).await?;
         Ok(coordinator.lock(vec![names::progress()], Need::Whole, Intent::Upkeep).await?)

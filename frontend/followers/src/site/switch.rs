@@ -16,14 +16,12 @@ use tercet_runner::Failure;
 use tokio::time::timeout;
 
 use super::{Site, age_ms, new_cursor, refusal};
+use crate::earlier::UNKNOWN_HEIR;
 use crate::spool::{add_reader, is_identity};
 
 /// The maximum age, in milliseconds, of the source's last word that it is demoted, for a planned promotion. After
 /// that the source may have been promoted again without this site hearing of it.
 const DEMOTION_AGE_MAX_MS: u64 = 30_000;
-/// The name that a demotion records as the site chosen for promotion if one of several sites follows as in release
-/// 0.5. Such a site is promoted without asking, so no other site may be.
-const UNKNOWN_HEIR: &str = "a site of release 0.5";
 /// A promotion waits this long for a place in the spool. Without one, the old source needs a copy to follow.
 const SPOOL_TIMEOUT: Duration = Duration::from_secs(10);
 
