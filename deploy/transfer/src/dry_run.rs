@@ -60,8 +60,7 @@ pub(super) fn plan(mut origin: Origin, cluster: &mut Client, copying: Copying) -
             }
         }
     }
-    let takes_writes = cluster.info("replication")?.get("tercet_role").is_none_or(|role| role == "primary");
-    let may_be_refused = !takes_writes || !side.allows_everything();
+    let may_be_refused = !cluster.takes_writes()? || !side.allows_everything();
     let mut rehearsal = Rehearsal {
         plan,
         fit: Fit::of(cluster),

@@ -13,6 +13,7 @@ pub mod backup;
 mod client;
 mod commands;
 mod dry_run;
+mod earlier;
 pub mod embedded;
 pub mod export;
 mod fit;

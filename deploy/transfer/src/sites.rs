@@ -8,7 +8,8 @@ use tercet_cli::{output, units};
 use tercet_common::UnixMillis;
 use tercet_os::blocking::sleep;
 
-use crate::client::{Client, ClusterAt, Refusal};
+use crate::client::{Client, ClusterAt};
+use crate::earlier;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -117,14 +118,7 @@ impl Demotion {
         let (expected, began) = (self.await_followers(cluster)?, Instant::now());
         ensure!(!expected.is_empty(), "no follower is connected; {UNCHANGED}");
         self.check_complete(&expected, "nothing was changed")?;
-        // Release 0.5 knows only one kind of demotion.
-        let is_unknown = |refusal: &Refusal| refusal.text.starts_with("wrong number of arguments");
-        match cluster.call::<()>(cmd("FOLLOW").arg("DEMOTE").arg("PLANNED")) {
-            Err(error) if error.downcast_ref().is_some_and(is_unknown) => {
-                cluster.call(cmd("FOLLOW").arg("DEMOTE"))?
-            }
-            outcome => outcome?,
-        }
+        earlier::demote_as_planned(cluster)?;
         loop {
             let Followers { connected: present, absent } = followers(cluster)?;
             let late = present.iter().find(|it| !it.has_all).or(first_gone(&expected, &present));

@@ -7,7 +7,6 @@ use redis::{Cmd, FromRedisValue, cmd};
 use serde::{Deserialize, Serialize};
 use tercet_cli::output::timestamp;
 use tercet_commands::rdb::file::read_dump;
-use tercet_common::key::SLOTS;
 use tercet_common::value::Damaged;
 use tercet_common::{DataType, UnixMillis, Value};
 use tercet_coordinator::status::describe_key;
@@ -41,21 +40,17 @@ pub(super) struct Snapshot {
     cursors: Cursors,
 }
 
-/// The read positions in the snapshots of all frontends. Releases without shards can resume only a backup that saved
-/// the variant `One`.
+/// The read positions in the snapshots of all frontends.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(untagged)]
-enum Cursors {
-    One(Cursor),
+#[serde(from = "crate::earlier::SavedCursors")]
+pub(crate) struct Cursors {
     /// One cursor for each frontend. They are read in turn, so that no snapshot is closed for being idle.
-    Several {
-        frontends: VecDeque<Cursor>,
-    },
+    pub(crate) frontends: VecDeque<Cursor>,
 }
 
 /// The snapshot of one frontend, and how far it has been read.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Cursor {
+pub(crate) struct Cursor {
     /// The frontend's address, or `None` if the cluster has one shard.
     address: Option<String>,
     id: String,
@@ -71,14 +66,7 @@ pub(super) trait Sink {
 }
 
 fn open(connection: &mut Connection) -> anyhow::Result<Opened> {
-    match connection.call(cmd("SNAPSHOT").arg("BEGIN").arg("SLOTS")) {
-        // Earlier releases know neither the option nor shards.
-        Err(error) if has_code(&error, "ERR") && error.to_string().contains("wrong number") => {
-            let (id, moment) = connection.call(cmd("SNAPSHOT").arg("BEGIN"))?;
-            Ok((id, moment, vec![(0, SLOTS - 1)]))
-        }
-        opened => opened,
-    }
+    connection.call(cmd("SNAPSHOT").arg("BEGIN").arg("SLOTS"))
 }
 
 /// Opens a snapshot at every active frontend, and returns each address with its result. All are asked at once, so that
@@ -126,45 +114,23 @@ impl Snapshot {
         }
         moments.sort();
         moments.dedup();
-        let cursors = match &cursors[..] {
-            [only] => Cursors::One(only.clone()),
-            _ => Cursors::Several { frontends: cursors.into() },
-        };
+        let cursors = Cursors { frontends: cursors.into() };
         let last_moment = moments[1..].last().copied().map(timestamp);
         Ok(Self { moment: timestamp(moments[0]), last_moment, keys_read: 0, damaged: Vec::new(), cursors })
     }
 
-    fn cursors(&self) -> Vec<&Cursor> {
-        match &self.cursors {
-            Cursors::One(cursor) => vec![cursor],
-            Cursors::Several { frontends } => frontends.iter().collect(),
-        }
-    }
-
     pub(super) fn is_done(&self) -> bool {
-        self.cursors().iter().all(|cursor| cursor.next_page.is_none())
+        self.cursors.frontends.iter().all(|cursor| cursor.next_page.is_none())
     }
 
     pub(super) fn read_page(&mut self, client: &mut Client, sink: &mut impl Sink) -> anyhow::Result<()> {
-        let cursor = match &mut self.cursors {
-            Cursors::One(cursor) => cursor,
-            Cursors::Several { frontends } => {
-                let Some(nth) = frontends.iter().position(|cursor| cursor.next_page.is_some()) else {
-                    return Ok(());
-                };
-                frontends.rotate_left(nth + 1);
-                frontends.back_mut().expect("one was found")
-            }
-        };
-        let Some(page) = cursor.next_page else { return Ok(()) };
-        let mut read = |option: Option<&str>| {
-            cursor.call(client, cmd("SNAPSHOT").arg("READ").arg(&cursor.id).arg(page).arg(option))
-        };
-        let (is_last, keys, media_types): (bool, Vec<Dumped>, Vec<Vec<u8>>) = match read(Some("PARTS")) {
-            // Earlier releases do not know the option.
-            Err(error) if has_code(&error, "ERR") => read(None)?,
-            reply => reply?,
-        };
+        let frontends = &mut self.cursors.frontends;
+        let next = frontends.iter().enumerate().find_map(|(nth, cursor)| Some((nth, cursor.next_page?)));
+        let Some((nth, page)) = next else { return Ok(()) };
+        frontends.rotate_left(nth + 1);
+        let cursor = frontends.back_mut().expect("one was found");
+        let (is_last, keys, media_types): (bool, Vec<Dumped>, Vec<Vec<u8>>) =
+            cursor.call(client, cmd("SNAPSHOT").arg("READ").arg(&cursor.id).arg(page).arg("PARTS"))?;
         for (index, (database, key, expires_at, payload)) in keys.into_iter().enumerate() {
             let value = if payload.is_empty() {
                 match cursor.read_parts(client, page, index) {
@@ -191,7 +157,7 @@ impl Snapshot {
     }
 
     pub(super) fn end(&self, client: &mut Client) {
-        self.cursors().iter().for_each(|cursor| cursor.end(client));
+        self.cursors.frontends.iter().for_each(|cursor| cursor.end(client));
     }
 }
 
@@ -241,9 +207,5 @@ pub(super) fn left_out(damaged: &[String]) -> String {
 
 /// Whether the error says that the snapshot no longer exists, so that reading must start over with a new one.
 pub(super) fn is_gone(error: &anyhow::Error) -> bool {
-    has_code(error, GONE)
-}
-
-fn has_code(error: &anyhow::Error, code: &str) -> bool {
-    error.downcast_ref::<Refusal>().is_some_and(|refusal| refusal.code == code)
+    error.downcast_ref::<Refusal>().is_some_and(|refusal| refusal.code == GONE)
 }

@@ -6,7 +6,7 @@ use anyhow::Context;
 use redis::cmd;
 use tercet_common::UnixMillis;
 
-use super::{Client, Connection, Refusal, info_fields};
+use super::{Client, Connection, Refusal, info_fields, unless_refused};
 
 /// The age at which [`Client::now`] asks the server again, whose clock may have been set meanwhile.
 const READING_AGE_MAX: Duration = Duration::from_secs(1);
@@ -35,11 +35,14 @@ impl Reading {
     /// time.
     pub(crate) fn take(connection: &mut Connection) -> anyhow::Result<Option<Self>> {
         let asked = Instant::now();
-        let micros = match unless_refused(connection.call::<(i64, i64)>(&cmd("TIME")))? {
+        let micros = match unless_refused(connection.call::<(i64, i64)>(&cmd("TIME")), Refusal::is_permanent)?
+        {
             Some((seconds, micros)) => Some(seconds.saturating_mul(1_000_000).saturating_add(micros)),
             // A user who may not send TIME can often send INFO.
-            None => unless_refused(connection.call::<String>(cmd("INFO").arg("server")))?
-                .and_then(|info| info_fields(&info).get("server_time_usec")?.parse().ok()),
+            None => {
+                unless_refused(connection.call::<String>(cmd("INFO").arg("server")), Refusal::is_permanent)?
+                    .and_then(|info| info_fields(&info).get("server_time_usec")?.parse().ok())
+            }
         };
         Ok(micros.map(|micros| Self { time: UnixMillis(micros / 1000), asked, answered: Instant::now() }))
     }
@@ -69,14 +72,4 @@ impl Client {
 fn millis_between(from: Instant, to: Instant) -> i64 {
     to.saturating_duration_since(from).as_millis() as i64
         - from.saturating_duration_since(to).as_millis() as i64
-}
-
-/// Turns a permanent refusal by the server into `None`, and passes on every other result.
-fn unless_refused<T>(outcome: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
-    match outcome {
-        Err(error) if error.downcast_ref().is_some_and(|refusal: &Refusal| !refusal.is_transient()) => {
-            Ok(None)
-        }
-        outcome => outcome.map(Some),
-    }
 }

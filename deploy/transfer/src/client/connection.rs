@@ -39,6 +39,21 @@ impl Refusal {
     pub(crate) fn is_transient(&self) -> bool {
         matches!(&*self.code, "BUSY" | "CLUSTERDOWN" | "LOADING" | "NOREPLICAS" | "TRYAGAIN" | "UNCERTAIN")
     }
+
+    pub(crate) fn is_permanent(&self) -> bool {
+        !self.is_transient()
+    }
+}
+
+/// Turns a refusal that `is_expected` into `None`, and passes on every other result.
+pub(crate) fn unless_refused<T>(
+    outcome: anyhow::Result<T>,
+    is_expected: impl FnOnce(&Refusal) -> bool,
+) -> anyhow::Result<Option<T>> {
+    match outcome {
+        Err(error) if error.downcast_ref().is_some_and(is_expected) => Ok(None),
+        outcome => outcome.map(Some),
+    }
 }
 
 pub(crate) type Reply = Result<Value, Refusal>;

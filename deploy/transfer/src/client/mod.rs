@@ -16,7 +16,7 @@ use redis::{Cmd, FromRedisValue, Value, cmd};
 
 pub(crate) use self::clock::Reading;
 pub use self::connection::dial;
-pub(crate) use self::connection::{Connection, Refusal, Reply, SILENCE_MAX, Stream};
+pub(crate) use self::connection::{Connection, Refusal, Reply, SILENCE_MAX, Stream, unless_refused};
 pub(crate) use self::server::{ClusterAt, Server};
 pub(crate) use self::shards::{SlotMap, covers_once};
 pub(crate) use self::url::is_url;
@@ -224,6 +224,11 @@ impl Client {
 
     pub(crate) fn is_tercet(&mut self) -> anyhow::Result<bool> {
         Ok(self.info("server")?.contains_key("tercet_version"))
+    }
+
+    /// Whether this Tercet is neither a follower nor demoted.
+    pub(crate) fn takes_writes(&mut self) -> anyhow::Result<bool> {
+        Ok(self.info("replication")?.get("tercet_role").is_none_or(|role| role == "primary"))
     }
 
     /// The databases that may hold keys.

@@ -1,8 +1,6 @@
 //! `tercet import --follow` between two Tercet clusters. It passes the source's stream on to the cluster's FOLLOW
 //! commands, and keeps no state: the cluster stores how far it has come.
 
-mod backlog;
-mod frames;
 mod spool;
 mod users;
 
@@ -16,11 +14,11 @@ use tercet_common::UnixMillis;
 use tercet_formats::replication::Position;
 use tercet_os::blocking::sleep;
 
-use self::frames::Frames;
 use self::spool::{Hello, Patience, Spool};
 use self::users::Users;
 use super::live::Options;
-use crate::client::{Client, Refusal};
+use crate::client::{Client, Refusal, unless_refused};
+use crate::earlier::{self, Frames};
 
 const RECONNECT_AFTER: Duration = Duration::from_millis(250);
 /// The most times that the pause before reconnecting is doubled. It doubles with each snapshot that fails, since
@@ -31,7 +29,7 @@ const YIELD_FOR: Duration = Duration::from_secs(2);
 /// How long the importer first waits for a silent source or cluster before it connects again, since a successor may be
 /// waiting at that address. The source sends something twice a second.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
-const ARGUMENT_BYTES_MAX: usize = 64 * 1024;
+pub(crate) const ARGUMENT_BYTES_MAX: usize = 64 * 1024;
 
 /// How long the first question to the cluster is repeated while that is not ready.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -62,23 +60,23 @@ impl fmt::Display for Event {
 }
 
 /// Parses the line of an error reply, without its leading `-`, into its code and its text.
-fn refusal_in(line: &str) -> anyhow::Result<Refusal> {
+pub(crate) fn refusal_in(line: &str) -> anyhow::Result<Refusal> {
     let (code, text) = line.split_once(' ').with_context(|| line.to_owned())?;
     Ok(Refusal { code: code.to_owned(), text: text.to_owned() })
 }
 
 /// The reply to FOLLOW STATUS.
-struct Status {
+pub(crate) struct Status {
     role: String,
     /// The cursor of the cluster's stored progress as a follower. `None` if the cluster has never followed another, and
     /// was never demoted.
-    cursor: Option<String>,
+    pub(crate) cursor: Option<String>,
     /// The source's moment that the cluster holds.
-    moment: Option<UnixMillis>,
+    pub(crate) moment: Option<UnixMillis>,
 }
 
 impl Status {
-    fn of(cluster: &mut Client) -> anyhow::Result<Self> {
+    pub(crate) fn of(cluster: &mut Client) -> anyhow::Result<Self> {
         let (role, cursor, moment): (_, _, Option<i64>) = cluster.call(cmd("FOLLOW").arg("STATUS"))?;
         Ok(Self { role, cursor, moment: moment.map(UnixMillis) })
     }
@@ -122,25 +120,19 @@ pub(super) fn is_chosen(
     if !source.is_tercet()? {
         return Ok(false);
     }
-    let role = cluster.info("replication")?.remove("tercet_role");
-    let status = role.as_ref().map(|_| Status::of(cluster)).transpose().or_else(|error| {
-        match error.downcast_ref::<Refusal>().is_some_and(|refusal| refusal.code == "NOPERM") {
-            true => Ok(None),
-            false => Err(error),
-        }
-    })?;
+    let takes_writes = cluster.takes_writes()?;
+    let status = unless_refused(Status::of(cluster), |refusal| refusal.code == "NOPERM")?;
     // Copying would write the old site's keys over those of a promoted cluster.
-    let is_site = role.as_ref().is_some_and(|role| role != "primary")
-        || status.as_ref().is_some_and(|it| it.cursor.is_some());
+    let is_site = !takes_writes || status.as_ref().is_some_and(|it| it.cursor.is_some());
     let obstacle = if database.is_some() {
         "the URL names one database"
     } else if source.slots().is_sharded() || cluster.slots().is_sharded() {
         "one of the two has several shards (`tercet shards 1` joins them)"
-    } else if role.is_none() || !source.info("replication")?.contains_key("tercet_role") {
-        "one of the two runs an earlier release"
+    } else if earlier::has_no_stream(source)? {
+        "the source runs an earlier release"
     } else if is_site {
         return Ok(true);
-    } else if status.is_none() || frames::dial(source).is_err_and(|error| error.is::<Refusal>()) {
+    } else if status.is_none() || earlier::dial(source).is_err_and(|error| error.is::<Refusal>()) {
         "the users lack the right to REPLCONF or FOLLOW"
     } else if has_keys(cluster)? {
         "it has keys of its own, which only `tercet demote --force` allows to be replaced"
@@ -230,11 +222,11 @@ impl Stream {
     }
 }
 
-struct Import<'a> {
-    source: Client,
-    cluster: &'a mut Client,
+pub(crate) struct Import<'a> {
+    pub(crate) source: Client,
+    pub(crate) cluster: &'a mut Client,
     patience: Patience,
-    options: &'a Options,
+    pub(crate) options: &'a Options,
     report: &'a mut dyn FnMut(Event),
     users: Option<Users>,
     /// Whether this process has seen the cluster as a follower.
@@ -264,14 +256,14 @@ impl Import<'_> {
         }
     }
 
-    fn copy_has_begun(&mut self) {
+    pub(crate) fn copy_has_begun(&mut self) {
         (self.has_followed, self.has_copy) = (true, false);
         self.snapshots_begun += 1;
         (self.report)(Event::CopyBegun);
     }
 
     /// Notes that the cluster has all keys, and takes changes over the present connection.
-    fn begin_following(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn begin_following(&mut self) -> anyhow::Result<()> {
         self.copy_users()?;
         (self.has_copy, self.snapshots_begun, self.last_failure) = (true, 0, String::new());
         (self.report)(Event::Following);
@@ -279,18 +271,18 @@ impl Import<'_> {
     }
 
     /// Returns the last line of an import that has caught up after it was told to stop.
-    fn finish(&mut self) -> anyhow::Result<String> {
+    pub(crate) fn finish(&mut self) -> anyhow::Result<String> {
         self.copy_users()?;
         let moment =
             output::timestamp(Status::of(self.cluster)?.moment.context("the cluster no longer follows")?);
         Ok(format!("the cluster has every write up to {moment}, and takes none until `tercet promote`"))
     }
 
-    fn copy_users(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn copy_users(&mut self) -> anyhow::Result<()> {
         self.users.as_mut().map_or(Ok(()), |users| users.copy(&mut self.source, self.cluster))
     }
 
-    fn copy_users_if_due(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn copy_users_if_due(&mut self) -> anyhow::Result<()> {
         if self.users.as_ref().is_some_and(Users::is_due) { self.copy_users() } else { Ok(()) }
     }
 }

@@ -13,6 +13,7 @@ use tercet_os::blocking::sleep;
 
 use super::{ARGUMENT_BYTES_MAX, Event, Import, refusal_in};
 use crate::client::{Client, Connection, Refusal};
+use crate::earlier::if_known;
 use crate::link::Link;
 use crate::shown;
 
@@ -49,16 +50,6 @@ pub(super) struct Hello {
     description: Vec<u8>,
     /// Whether the cluster may follow a source. It may not if it has keys and has never been a site.
     pub(super) may_follow: bool,
-}
-
-/// Turns the refusal of a server that does not know the request into `None`.
-fn if_known<T>(outcome: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
-    let is_unknown =
-        |refusal: &Refusal| ["unknown ", "Unrecognized "].iter().any(|it| refusal.text.starts_with(it));
-    match outcome {
-        Err(error) if error.downcast_ref().is_some_and(is_unknown) => Ok(None),
-        outcome => outcome.map(Some),
-    }
 }
 
 impl Hello {

@@ -7,13 +7,13 @@ use tercet_common::UnixMillis;
 use tercet_formats::replication::Position;
 
 use super::frames::{Frames, Run};
-use super::{ARGUMENT_BYTES_MAX, Import, Status};
+use crate::follow::{ARGUMENT_BYTES_MAX, Import, Status};
 use crate::shown;
 
 impl Status {
     /// Returns the position in the source's stream that the cluster's cursor names. Returns `None` if there is no
     /// cursor or it names no position, as in the middle of a snapshot.
-    pub(super) fn position(&self) -> Option<Position> {
+    pub(crate) fn position(&self) -> Option<Position> {
         let (history, offset) = self.cursor.as_ref()?.split_once('@')?;
         Some(Position { history: history.to_owned(), offset: offset.parse().ok()?, database: 0 })
     }
@@ -31,7 +31,7 @@ fn cursor_in_snapshot() -> String {
 impl Import<'_> {
     /// Passes the stream of release 0.5 on to the cluster, for as long as one connection lasts. If the import ends,
     /// returns the last line that it prints.
-    pub(super) fn follow_backlog(
+    pub(crate) fn follow_backlog(
         &mut self,
         status: Status,
         frames: Frames,

@@ -9,8 +9,8 @@ use parking_lot::{Condvar, Mutex};
 use redis::cmd;
 use tercet_formats::replication::{self, Position, Start};
 
-use super::refusal_in;
 use crate::client::{Client, Connection};
+use crate::follow::refusal_in;
 use crate::link::{Link, TICK};
 
 /// The number of queued bytes at which the reading thread pauses. This also bounds the size of the cluster's
@@ -33,7 +33,7 @@ struct Shared {
 }
 
 /// The receiving end of a replication stream that a background thread reads. Dropping it closes the connection.
-pub(super) struct Frames {
+pub(crate) struct Frames {
     shared: Arc<Shared>,
     /// The offset up to which the cluster has stored the stream. The reading thread holds only weak references to it,
     /// and so notices when `Frames` is dropped.
@@ -41,7 +41,7 @@ pub(super) struct Frames {
 }
 
 /// A connection on which PSYNC gives Tercet's dialect.
-pub(super) fn dial(source: &Client) -> anyhow::Result<Connection> {
+pub(crate) fn dial(source: &Client) -> anyhow::Result<Connection> {
     let mut connection = source.dial()?;
     connection.call::<()>(cmd("REPLCONF").arg(&["capa", "eof", "capa", "tercet"]))?;
     Ok(connection)
@@ -50,7 +50,7 @@ pub(super) fn dial(source: &Client) -> anyhow::Result<Connection> {
 impl Frames {
     /// Starts to read the source's stream, continuing from `at` if possible. Also returns the position at which the
     /// writes begin. A snapshot comes first, unless that position is `at`.
-    pub(super) fn open(source: &Client, at: Option<&Position>) -> anyhow::Result<(Self, Position)> {
+    pub(crate) fn open(source: &Client, at: Option<&Position>) -> anyhow::Result<(Self, Position)> {
         let this = Self { shared: Arc::default(), stored: Arc::default() };
         let (shared, alive, stored) =
             (this.shared.clone(), Arc::downgrade(&this.stored), Arc::downgrade(&this.stored));
