@@ -48,6 +48,7 @@ mod certs;
 mod cli;
 mod doctor;
 mod drain;
+mod earlier;
 mod failover;
 mod findings;
 mod frontend;

@@ -31,12 +31,11 @@ use rand::distr::{Alphanumeric, SampleString};
 use serde::{Deserialize, Serialize};
 use tercet_machine::places;
 
+use crate::earlier;
 use crate::text_file::read_text;
 
 /// The format number of `tercet.json`. It is raised whenever an older `tercet` could no longer read the directory.
 const FORMAT: u32 = 2;
-/// The old format, which stored only a worker count. The workers are w1 up to that number.
-const FORMAT_NUMBERED: u32 = 1;
 pub const WORKERS_DEFAULT: u16 = 4;
 const SECRET_CHARS: usize = 43; // 256 bits
 /// The names of all entries that Tercet creates in a data directory, except the temporary files of [`DataDir::write`].
@@ -67,7 +66,7 @@ pub struct DataDir {
 /// The contents of `tercet.json`, which describe the cluster in a data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    format: u32,
+    pub(crate) format: u32,
     /// The workers to start. Each has its database here.
     pub workers: Vec<String>,
     /// Workers that have handed over their partitions. Their databases may still be here.
@@ -111,7 +110,7 @@ impl Manifest {
 }
 
 /// Returns the worker names `w1` to `w{n}`.
-fn numbered(n: u16) -> Vec<String> {
+pub(crate) fn numbered(n: u16) -> Vec<String> {
     (1..=n).map(|n| format!("w{n}")).collect()
 }
 
@@ -330,21 +329,10 @@ impl DataDir {
         }
         let format: Format =
             serde_json::from_str(&text).with_context(|| format!("reading {}", path.display()))?;
-        #[derive(Deserialize)]
-        struct Numbered {
-            workers: u16,
-            postgres_major: u32,
-            cluster_id: String,
-        }
+
         let manifest = match format.format {
             FORMAT => serde_json::from_str(&text),
-            FORMAT_NUMBERED => serde_json::from_str(&text).map(|old: Numbered| Manifest {
-                format: FORMAT,
-                workers: numbered(old.workers),
-                drained: Vec::new(),
-                postgres_major: old.postgres_major,
-                cluster_id: old.cluster_id,
-            }),
+            earlier::FORMAT_NUMBERED => earlier::numbered_manifest(&text),
             other => bail!(
                 "{} has format {other}, this tercet knows {FORMAT}: use the version of tercet that wrote it",
                 path.display(),
@@ -441,11 +429,9 @@ impl DataDir {
     }
 }
 
-/// Whether this is one of our temporary files. Older versions used random names like `.tmpqniPk6`.
+/// Whether this is one of our temporary files.
 fn is_unfinished(name: &str) -> bool {
-    let is_drawn = |rest: &str| rest.len() == 6 && rest.bytes().all(|byte| byte.is_ascii_alphanumeric());
-    name.strip_suffix(UNFINISHED).is_some_and(|of| !of.is_empty())
-        || name.strip_prefix(".tmp").is_some_and(is_drawn)
+    name.strip_suffix(UNFINISHED).is_some_and(|of| !of.is_empty()) || earlier::is_unfinished(name)
 }
 
 /// A timestamp for file names, such as `2026-12-19T23.51.09Z`. It avoids ISO 8601's colons, which

@@ -2,6 +2,7 @@
 
 pub mod args;
 pub mod datadir;
+mod earlier;
 pub mod exit;
 pub mod output;
 pub mod text_file;

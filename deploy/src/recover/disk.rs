@@ -120,9 +120,8 @@ impl Disk {
         );
         ensure!(reached.len() == loaded.partitions.len(), "the record of an earlier recovery is malformed");
         let (witnesses, recovery) = (store.recall().await?.witnesses, mark.recovery.map(ClusterIdentity));
-        // Release 0.5 stored its decisions first. Only those have the epoch of the mark.
-        let mark_epoch = recovery.and(loaded.identity.register.ring.as_ref()).map(|ring| ring.0);
-        let seal = mark.seal.or_else(|| (mark_epoch == Some(loaded.data_epoch())).then(Seal::default));
+        let has_decisions = recovery.is_some() && crate::earlier::has_decisions_of_recovery(&loaded);
+        let seal = mark.seal.or_else(|| has_decisions.then(Seal::default));
         let mut disk = Self {
             store,
             worker,

@@ -3,7 +3,7 @@
 //! That frontend relies on a log without gaps, whose keys nobody has written since. So a new head ends the log
 //! before its first gap, and an exit marker voids the steps of each key that has moved on, or that they would damage.
 
-mod earlier;
+mod rescue;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use futures_util::{StreamExt, stream};
 use tercet_cli::exit::Unreached;
 use tercet_cli::{output, units};
@@ -100,7 +100,6 @@ impl Run {
                         ScrubState::Blocked { reason } => reason,
                     }
                 }
-                Ok((404, _)) => bail!("this frontend cannot scrub: upgrade it first"),
                 Ok((status @ (429 | 500..), body)) => self.frontend.refusal(&path, status, &body).to_string(),
                 Ok((status, body)) => return Err(self.frontend.refusal(&path, status, &body)),
                 Err(_) => "no frontend answers".to_owned(),
@@ -117,16 +116,14 @@ impl Run {
         loop {
             let (since_end, has_left) = (ended.elapsed(), self.report.borrow().has_left_damage());
             let Some(status) = self.pause(&mut blocked, Instant::now(), &reason).await? else { continue };
-            let replicas = || status.workers.iter().filter(|worker| worker.partitions > 0);
+            let mut replicas = status.workers.iter().filter(|worker| worker.partitions > 0);
             let has_reported = |worker: &WorkerStatus| {
                 worker.heartbeat_age_ms.is_some_and(|age| Duration::from_millis(age) < since_end)
             };
-            if !replicas().all(has_reported) {
+            if !replicas.all(has_reported) {
                 continue;
             }
-            if let Some(old) = replicas().find(|worker| worker.damage.is_none()) {
-                bail!("{} cannot check its copies: upgrade it, and scrub again", old.id);
-            }
+
             reason = match status.damaged_workers().find(|(_, damage)| damage.is_unrepaired()) {
                 _ if has_left => return Ok(()),
                 Some((worker, _)) => format!("{worker} still has damage"),

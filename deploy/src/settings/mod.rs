@@ -34,12 +34,9 @@ use tercet_cli::text_file::read_text;
 pub(crate) use tercet_settings::parse::{shard_count, timeout, yes_no};
 use tercet_settings::{Invalid, Setting, Settings};
 
-const FILE_SUFFIX: &str = "-file";
+use crate::earlier::former_key;
 
-/// Returns the name that a setting had in an earlier release, which flags, variables and the file still accept.
-fn former_key(key: &str) -> Option<&'static str> {
-    (key == "owner-cache-bytes").then_some("recall-bytes")
-}
+const FILE_SUFFIX: &str = "-file";
 
 /// The settings that a role accepts.
 pub(crate) trait Role {

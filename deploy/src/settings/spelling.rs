@@ -5,7 +5,8 @@
 
 use super::frontend::FrontendRole;
 use super::worker::WorkerRole;
-use super::{Environment, former_key, keys, variable};
+use super::{Environment, keys, variable};
+use crate::earlier::former_key;
 
 /// The options of other commands that have a variable and are no setting of a role, in kebab case.
 const OPTIONS: [&str; 14] = [

@@ -25,8 +25,7 @@ pub(super) fn after_start(
     let now = UnixMillis::now();
     let earlier = match std::fs::read(dir.root().join(FILE)) {
         Ok(stored) => Protections::decode(&stored),
-        // Release 0.6 kept no record, but its password file shows that it had a password.
-        Err(_) if dir.password_file().exists() => {
+        Err(_) if crate::earlier::had_password(dir) => {
             Protections::default().after_start(&[("password", Some(password_option(None)))], now)
         }
         Err(_) => Protections::default(),

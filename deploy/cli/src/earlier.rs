@@ -1,0 +1,24 @@
+//! Code that exists only for the data directories of earlier releases.
+
+use crate::datadir::{Manifest, numbered};
+
+/// The format of `tercet.json` in early builds of release 0.1.
+pub(crate) const FORMAT_NUMBERED: u32 = 1;
+
+/// Parses a manifest of [`FORMAT_NUMBERED`], which has only a count of workers. They are w1 up to that number.
+pub(crate) fn numbered_manifest(text: &str) -> serde_json::Result<Manifest> {
+    #[derive(serde::Deserialize)]
+    struct Numbered {
+        workers: u16,
+        postgres_major: u32,
+        cluster_id: String,
+    }
+    let Numbered { workers, postgres_major, cluster_id } = serde_json::from_str(text)?;
+    Ok(Manifest { cluster_id, ..Manifest::new(numbered(workers), postgres_major) })
+}
+
+/// Whether this is a temporary file of an early build of release 0.1, which drew names like `.tmpqniPk6`.
+pub(crate) fn is_unfinished(name: &str) -> bool {
+    let is_drawn = |rest: &str| rest.len() == 6 && rest.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    name.strip_prefix(".tmp").is_some_and(is_drawn)
+}
