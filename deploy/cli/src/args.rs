@@ -54,13 +54,13 @@ pub struct ClientTlsArgs {
     /// The authority of the frontend's certificate, or that certificate itself [default: the
     /// system's]
     #[arg(long, value_name = "FILE", env = "TERCET_CACERT")]
-    cacert: Option<PathBuf>,
+    pub cacert: Option<PathBuf>,
     /// A client certificate, if the frontend requires one
     #[arg(long, value_name = "FILE", env = "TERCET_CERT", requires = "key")]
-    cert: Option<PathBuf>,
+    pub cert: Option<PathBuf>,
     /// The private key of --cert
     #[arg(long, value_name = "FILE", env = "TERCET_KEY", requires = "cert")]
-    key: Option<PathBuf>,
+    pub key: Option<PathBuf>,
 }
 
 impl ClientTlsArgs {

@@ -14,6 +14,11 @@ pub const REPAIRED: u8 = 3;
 #[error("cannot use the cluster")]
 pub struct Unreached;
 
+/// Returns the exit code of a command that has either succeeded or [`FAILED`].
+pub fn of(has_succeeded: bool) -> ExitCode {
+    ExitCode::from(if has_succeeded { 0 } else { FAILED })
+}
+
 pub fn done((): ()) -> ExitCode {
     ExitCode::SUCCESS
 }

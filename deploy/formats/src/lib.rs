@@ -27,7 +27,7 @@ use tercet_common::{UnixMillis, Value};
 pub use self::aof::manifest::file_names as manifest_file_names;
 pub use self::dataset::Dataset;
 pub use self::input::Input;
-pub use self::jsonl::StreamState;
+pub use self::jsonl::{StreamState, Text};
 pub use self::part::Part;
 
 const KEY_BYTES_SHOWN: usize = 200;

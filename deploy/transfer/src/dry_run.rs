@@ -196,11 +196,7 @@ impl Plan {
 
     pub(super) fn report(self) -> ExitCode {
         output::print(&self);
-        ExitCode::from(if self.refused == 0 && self.exceeded_limit.is_none() {
-            0
-        } else {
-            tercet_cli::exit::FAILED
-        })
+        tercet_cli::exit::of(self.refused == 0 && self.exceeded_limit.is_none())
     }
 }
 

@@ -9,11 +9,11 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use redis::cmd;
 use tercet_cli::address;
+use tercet_cli::args::ClientTlsArgs;
 use tercet_cli::exit::Unreached;
 use tercet_common::{UnixMillis, Value};
 use tercet_formats::{Dataset, Entry, Part, Record};
 use tercet_session::acl::DEFAULT_USER;
-use tercet_tls::{Files, Identity, Tls};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
@@ -234,12 +234,8 @@ impl ImportArgs {
                 None => Ok(None),
             };
         };
-        let identity = self.source_cert.clone().zip(self.source_key.clone());
-        let files = Files {
-            identity: identity.map(|(cert, key)| Identity { cert, key }),
-            ca: self.source_ca.clone(),
-        };
-        let tls = (files != Files::default()).then(|| Tls::load(files)).transpose()?;
+        let (cert, key) = (self.source_cert.clone(), self.source_key.clone());
+        let tls = ClientTlsArgs { cacert: self.source_ca.clone(), cert, key }.load(None)?;
         Server::parse(&address, tls).map(Some)
     }
 

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::{Serialize, Serializer};
 use serde_json::json;
 use tercet_commands::double;
 use tercet_common::value::StreamId;
 use tercet_common::{UnixMillis, Value};
-use tercet_formats::StreamState;
+use tercet_formats::{StreamState, Text};
 
 use super::Record;
 use super::snapshot::Sink;
@@ -17,7 +16,7 @@ use super::snapshot::Sink;
 #[derive(Serialize)]
 struct Line<'a> {
     db: u64,
-    key: Text<'a>,
+    key: Text,
     r#type: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at: Option<i64>,
@@ -48,7 +47,7 @@ impl<W: Write> Sink for Lines<W> {
     fn record(&mut self, record: &Record) -> io::Result<()> {
         let line = Line {
             db: record.database,
-            key: Text(&record.key),
+            key: Text(record.key.clone()),
             r#type: record.value.data_type().name(),
             expires_at: record.expires_at.map(|at| at.0),
             value: Contents(&record.value, self.began),
@@ -65,38 +64,26 @@ impl<W: Write> Sink for Lines<W> {
     }
 }
 
-/// Bytes that serialize as a JSON string if they are UTF-8, and as `{"base64":"…"}` otherwise.
-struct Text<'a>(&'a [u8]);
-
-impl Serialize for Text<'_> {
-    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        match str::from_utf8(self.0) {
-            Ok(text) => out.serialize_str(text),
-            Err(_) => out.collect_map([("base64", BASE64_STANDARD.encode(self.0))]),
-        }
-    }
-}
-
 /// A value to be serialized as JSON. Hash fields that have expired by the given time are left out.
 struct Contents<'a>(&'a Value, UnixMillis);
 
 impl Serialize for Contents<'_> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         match self.0 {
-            Value::String(_) | Value::Rope(_) => Text(&self.0.encode()).serialize(out),
-            Value::List(list) => out.collect_seq(list.iter().map(|item| json!(Text(&item)))),
-            Value::Set(set) => out.collect_seq(set.iter().map(|member| json!(Text(&member)))),
+            Value::String(_) | Value::Rope(_) => Text(self.0.encode()).serialize(out),
+            Value::List(list) => out.collect_seq(list.iter().map(Text)),
+            Value::Set(set) => out.collect_seq(set.iter().map(Text)),
             Value::Hash(hash) => {
                 out.collect_seq(hash.iter(self.1).map(|(name, field)| match field.expires_at {
-                    Some(at) => json!([Text(&name), Text(&field.value), at.0]),
-                    None => json!([Text(&name), Text(&field.value)]),
+                    Some(at) => json!([Text(name), Text(field.value), at.0]),
+                    None => json!([Text(name), Text(field.value)]),
                 }))
             }
             Value::SortedSet(set) => out.collect_seq(set.iter().map(|(member, score)| match score.get() {
-                score if score.is_finite() => json!([Text(&member), score]),
-                score => json!([Text(&member), double::format(score)]),
+                score if score.is_finite() => json!([Text(member), score]),
+                score => json!([Text(member), double::format(score)]),
             })),
-            Value::Bloom(bloom) => out.collect_seq(bloom.pieces().map(|(_, piece)| json!(Text(&piece)))),
+            Value::Bloom(bloom) => out.collect_seq(bloom.pieces().map(|(_, piece)| Text(piece.into()))),
             Value::Json(json) => {
                 serde_json::from_slice::<&serde_json::value::RawValue>(json.to_text().as_bytes())
                     .map_err(serde::ser::Error::custom)?
@@ -104,7 +91,7 @@ impl Serialize for Contents<'_> {
             }
             Value::Stream(stream) => {
                 out.collect_seq(stream.range(StreamId::MIN..=StreamId::MAX).map(|entry| {
-                    let words: Vec<_> = entry.words().map(|word| json!(Text(&word))).collect();
+                    let words: Vec<_> = entry.words().map(Text).collect();
                     json!([entry.id.to_string(), Vec::from_iter(words.chunks(2))])
                 }))
             }

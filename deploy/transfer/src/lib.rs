@@ -62,6 +62,17 @@ fn write_counts(f: &mut fmt::Formatter<'_>, counts: &[(&str, u64)]) -> fmt::Resu
     counts.iter().filter(|(_, count)| *count > 0).try_for_each(|(name, count)| write!(f, "; {name}: {count}"))
 }
 
+/// Runs `work` on all items at once, each on a thread of its own, and returns the results in the order of the items.
+fn in_parallel<I: Send, T: Send>(
+    items: impl IntoIterator<Item = I>,
+    work: impl Fn(I) -> anyhow::Result<T> + Sync,
+) -> Vec<anyhow::Result<T>> {
+    std::thread::scope(|scope| {
+        let threads = Vec::from_iter(items.into_iter().map(|item| scope.spawn(|| work(item))));
+        threads.into_iter().map(|thread| thread.join().ok().context("a thread panicked")?).collect()
+    })
+}
+
 /// A progress bar on standard error, shown only if that is a terminal.
 fn bar(len: u64, template: &str) -> ProgressBar {
     let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());

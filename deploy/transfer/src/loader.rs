@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 use std::process::ExitCode;
 
-use anyhow::Context;
 use bytes::Bytes;
 use redis::{Cmd, cmd};
 use serde::Serialize;
@@ -18,7 +17,7 @@ use tercet_formats::Entry;
 use super::fit::Fit;
 use super::protection::{self, Copying, Side};
 use super::users::{Dialect, Listed};
-use super::{KEYS_SHOWN_MAX, Record, commands, key_name};
+use super::{KEYS_SHOWN_MAX, Record, commands, in_parallel, key_name};
 use crate::client::{Client, Connection, Refusal, retry};
 
 const CONNECTIONS: usize = 4;
@@ -50,7 +49,7 @@ pub(super) struct Loaded {
 impl Loaded {
     pub(super) fn report(self) -> ExitCode {
         output::print(&self);
-        ExitCode::from(if self.refused == 0 { 0 } else { tercet_cli::exit::FAILED })
+        tercet_cli::exit::of(self.refused == 0)
     }
 }
 
@@ -186,13 +185,9 @@ impl Loader {
             // Sorted by frontend, most windows go to one frontend, and the connections to different ones.
             commands.sort_by_cached_key(|(key, _)| slots.address_of(key));
             let shares = commands.chunks(commands.len().div_ceil(CONNECTIONS));
-            let refused = std::thread::scope(|scope| {
-                let spawn = |(client, share)| scope.spawn(move || store(client, database, share));
-                let threads: Vec<_> = self.clients.iter_mut().zip(shares).map(spawn).collect();
-                let results =
-                    threads.into_iter().map(|thread| thread.join().ok().context("a thread panicked")?);
-                results.collect::<anyhow::Result<Vec<_>>>()
-            })?;
+            let shares = self.clients.iter_mut().zip(shares);
+            let outcomes = in_parallel(shares, |(client, share)| store(client, database, share));
+            let refused: Vec<_> = Result::from_iter(outcomes)?;
             self.loaded.keys += commands.len() as u64;
             for (key, refusal) in refused.into_iter().flatten() {
                 self.loaded.keys -= 1;

@@ -11,7 +11,7 @@ use tercet_common::value::Damaged;
 use tercet_common::{DataType, UnixMillis, Value};
 use tercet_coordinator::status::describe_key;
 
-use super::{Record, VALUE_BYTES_MAX};
+use super::{Record, VALUE_BYTES_MAX, in_parallel};
 use crate::client::{Client, Connection, Refusal, covers_once, retry};
 
 const GONE: &str = "NOSNAPSHOT";
@@ -78,12 +78,7 @@ fn open_all(client: &mut Client) -> anyhow::Result<Vec<(Option<String>, anyhow::
     }
     let mut connections =
         addresses.iter().map(|address| client.at(address).dial()).collect::<Result<Vec<_>, _>>()?;
-    std::thread::scope(|scope| {
-        let threads =
-            Vec::from_iter(connections.iter_mut().map(|connection| scope.spawn(|| open(connection))));
-        let opened = threads.into_iter().map(|thread| thread.join().ok().context("a thread panicked")?);
-        Ok(addresses.into_iter().map(Some).zip(opened).collect())
-    })
+    Ok(addresses.into_iter().map(Some).zip(in_parallel(&mut connections, open)).collect())
 }
 
 impl Snapshot {

@@ -42,7 +42,7 @@ impl Compared {
 
     pub(super) fn report(self) -> ExitCode {
         output::print(&self);
-        ExitCode::from(if self.differences() == 0 { 0 } else { tercet_cli::exit::FAILED })
+        tercet_cli::exit::of(self.differences() == 0)
     }
 }
 

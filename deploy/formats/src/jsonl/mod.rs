@@ -45,22 +45,23 @@ struct Line<'a> {
     etag: Option<String>,
 }
 
-#[derive(Clone, Serialize, Deserialize)]
-#[serde(try_from = "Written", into = "Written")]
-struct Text(Bytes);
+/// Bytes that are a JSON string if they are UTF-8, and `{"base64":"…"}` otherwise.
+#[derive(Deserialize)]
+#[serde(try_from = "Written")]
+pub struct Text(pub Bytes);
 
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 #[serde(untagged, deny_unknown_fields, expecting = "expected a string or {\"base64\":…}")]
 enum Written {
     Plain(String),
     Encoded { base64: String },
 }
 
-impl From<Text> for Written {
-    fn from(Text(bytes): Text) -> Self {
-        match str::from_utf8(&bytes) {
-            Ok(text) => Self::Plain(text.to_owned()),
-            Err(_) => Self::Encoded { base64: BASE64_STANDARD.encode(bytes) },
+impl Serialize for Text {
+    fn serialize<S: serde::Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        match str::from_utf8(&self.0) {
+            Ok(text) => out.serialize_str(text),
+            Err(_) => out.collect_map([("base64", BASE64_STANDARD.encode(&self.0))]),
         }
     }
 }

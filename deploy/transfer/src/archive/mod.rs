@@ -76,7 +76,7 @@ pub fn run(command: &ArchiveCommand) -> anyhow::Result<ExitCode> {
             runtime.block_on(history(&catalog, &Key::new(database, key.clone().into_vec())?))?
         }
     };
-    Ok(ExitCode::from(if is_fine { 0 } else { tercet_cli::exit::FAILED }))
+    Ok(tercet_cli::exit::of(is_fine))
 }
 
 fn shown(span: &Span) -> String {

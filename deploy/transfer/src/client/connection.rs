@@ -10,7 +10,7 @@ use redis::{Cmd, FromRedisValue, Value, cmd};
 use rustls::{ClientConnection, StreamOwned};
 use tercet_os::blocking::TcpStream;
 
-use super::Server;
+use super::{Server, host};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default timeout for reads and writes. It is long enough for a server to encode its largest collection.
@@ -121,9 +121,8 @@ impl Connection {
         let stream: Box<dyn Stream> = match &server.tls {
             None => socket.stream()?,
             Some(tls) => {
-                let host = server.address.rsplit_once(':').unwrap_or_default().0.trim_matches(['[', ']']);
-                let session =
-                    ClientConnection::new(Arc::new(tls.client_config()), host.to_owned().try_into()?)?;
+                let name = host(&server.address).to_owned().try_into()?;
+                let session = ClientConnection::new(Arc::new(tls.client_config()), name)?;
                 Box::new(StreamOwned::new(session, socket.stream()?))
             }
         };

@@ -19,7 +19,7 @@ pub use self::connection::dial;
 pub(crate) use self::connection::{Connection, Refusal, Reply, SILENCE_MAX, Stream, unless_refused};
 pub(crate) use self::server::{ClusterAt, Server};
 pub(crate) use self::shards::{SlotMap, covers_once};
-pub(crate) use self::url::is_url;
+pub(crate) use self::url::{host, is_url, join};
 
 /// How long [`retry`] keeps trying after the first failure.
 const RETRY_FOR: Duration = Duration::from_secs(60);
@@ -27,6 +27,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 const SCAN_COUNT: usize = 1000;
 
+#[derive(Default)]
 pub(crate) struct Client {
     server: Server,
     connection: Option<Connection>,
@@ -43,14 +44,7 @@ pub(crate) struct Client {
 impl Client {
     /// Makes a client that connects to `server` when it is first used.
     pub(crate) fn new(server: Server) -> Self {
-        Self {
-            server,
-            connection: None,
-            slots: SlotMap::default(),
-            frontends: HashMap::new(),
-            clock: None,
-            losses: 0,
-        }
+        Self { server, ..Self::default() }
     }
 
     /// Makes a client and checks its connection with PING. Fails without a retry if the server cannot be reached or
@@ -174,11 +168,8 @@ impl Client {
     /// Asks once for something that the server need not tell. Returns `None` if it refuses for good, or if its reply has
     /// another form.
     pub(crate) fn ask<T: FromRedisValue>(&mut self, command: &Cmd) -> anyhow::Result<Option<T>> {
-        match self.attempt(|connection| connection.call::<Value>(command)) {
-            Ok(reply) => Ok(T::from_redis_value(reply).ok()),
-            Err(error) if error.downcast_ref::<Refusal>().is_some_and(|it| !it.is_transient()) => Ok(None),
-            Err(error) => Err(error),
-        }
+        let reply = self.attempt(|connection| connection.call::<Value>(command));
+        Ok(unless_refused(reply, Refusal::is_permanent)?.and_then(|reply| T::from_redis_value(reply).ok()))
     }
 
     /// Finds out which commands the server would not run, because of the user's rights or because it takes no writes.
@@ -270,11 +261,9 @@ impl Client {
 
     /// Runs a command whose reply is a list. Returns an empty list if the server is too old to know the command.
     fn list<T: FromRedisValue>(&mut self, command: &Cmd) -> anyhow::Result<Vec<T>> {
-        self.call(command).or_else(|error| match error.downcast_ref::<Refusal>() {
-            // Dragonfly begins with a capital.
-            Some(refusal) if refusal.text.to_lowercase().starts_with("unknown ") => Ok(Vec::new()),
-            _ => Err(error),
-        })
+        // Dragonfly begins with a capital.
+        let is_unknown = |refusal: &Refusal| refusal.text.to_lowercase().starts_with("unknown ");
+        Ok(unless_refused(self.call(command), is_unknown)?.unwrap_or_default())
     }
 }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use redis::{Cmd, FromRedisValue, Value, cmd, from_redis_value_ref};
 use tercet_common::key::{SLOTS, hash_slot};
 
-use super::{Client, Connection, Refusal, SCAN_COUNT, info_fields, retry};
+use super::{Client, Connection, Refusal, SCAN_COUNT, info_fields, join, retry};
 
 /// The field of `INFO server` that a Tercet cluster reports only while it has several shards.
 pub(super) const INFO_FIELD: &str = "tercet_shards";
@@ -40,9 +40,7 @@ impl SlotMap {
             };
             let [host, port, ..] = &node[..] else { bail!("CLUSTER SLOTS names no address") };
             let (host, port): (String, u16) = (from_redis_value_ref(host)?, from_redis_value_ref(port)?);
-            let address =
-                if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-            ranges.push(((from_redis_value_ref(first)?, from_redis_value_ref(last)?), address));
+            ranges.push(((from_redis_value_ref(first)?, from_redis_value_ref(last)?), join(&host, port)));
         }
         ranges.sort();
         let is_whole = covers_once(ranges.iter().map(|(slots, _)| *slots).collect());

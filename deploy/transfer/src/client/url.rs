@@ -51,6 +51,16 @@ pub(crate) fn is_url(text: &str) -> bool {
     text.contains("://") || text.split_once(":/").is_some_and(|(scheme, _)| is_socket_scheme(scheme))
 }
 
+/// The host of an address. That of a Unix socket is this machine.
+pub(crate) fn host(address: &str) -> &str {
+    address.rsplit_once(':').map_or("127.0.0.1", |(host, _)| host).trim_matches(['[', ']'])
+}
+
+/// Makes an address of a host and a port. An IPv6 host gets brackets.
+pub(crate) fn join(host: &str, port: impl std::fmt::Display) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
 /// Stores a part that may be stated in several places, which must agree.
 pub(super) fn state<T: PartialEq>(slot: &mut Option<T>, value: T, what: &str) -> anyhow::Result<()> {
     ensure!(slot.as_ref().is_none_or(|stated| *stated == value), "{what} is stated twice, and differently");

@@ -17,7 +17,6 @@ mod watch;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
 use tokio_util::sync::CancellationToken;
 
 use self::changes::Changes;
@@ -26,6 +25,7 @@ pub(super) use self::source::Source;
 use self::watch::Watch;
 use super::loader::Loaded;
 use crate::client::{Client, retry};
+use crate::in_parallel;
 
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a Redis Cluster is asked for its primaries.
@@ -82,20 +82,15 @@ struct Import<'a> {
 impl Import<'_> {
     /// Begins to watch the source's primaries that are not watched yet, and returns their addresses.
     fn watch_new_primaries(&mut self) -> anyhow::Result<Vec<String>> {
-        let (source, follow) = (&mut *self.mirror.source, self.follow);
+        let (database, source, follow) = (self.mirror.source.database, &mut *self.mirror.source, self.follow);
         let nodes =
             Vec::from_iter(source.primaries().into_iter().filter(|node| !self.watches.contains_key(node)));
         // A primary may wait some seconds for further replicas, so all are asked at once.
-        std::thread::scope(|scope| {
-            let threads = Vec::from_iter(nodes.iter().map(|node| {
-                let (client, database) = (source.client(node).another(), source.database);
-                scope.spawn(move || Watch::begin(client, database, follow))
-            }));
-            for (node, thread) in nodes.iter().zip(threads) {
-                self.watches.insert(node.clone(), thread.join().ok().context("a thread panicked")??);
-            }
-            anyhow::Ok(())
-        })?;
+        let clients = nodes.iter().map(|node| source.client(node).another());
+        let watches = in_parallel(clients, |client| Watch::begin(client, database, follow));
+        for (node, watch) in nodes.iter().zip(watches) {
+            self.watches.insert(node.clone(), watch?);
+        }
         Ok(nodes)
     }
 

@@ -14,7 +14,7 @@ use tercet_formats::replication::{self, Command, Position, Start};
 
 use super::changes::Changes;
 use crate::VALUE_BYTES_MAX;
-use crate::client::{Client, Refusal, retry};
+use crate::client::{Client, retry, unless_refused};
 use crate::link::{Link, TICK};
 
 pub(super) struct Replica {
@@ -155,15 +155,12 @@ fn open(
     at: Option<&Position>,
 ) -> anyhow::Result<(BufReader<Link>, Start)> {
     let mut connection = source.dial()?;
-    let mut offer =
-        |name: &str, value: &str| match connection.call::<()>(cmd("REPLCONF").arg(name).arg(value)) {
-            Ok(()) => Ok(true),
-            Err(error) if error.is::<Refusal>() => Ok(false),
-            Err(error) => Err(error),
-        };
+    let mut offer = |name: &str, value: &str| {
+        unless_refused(connection.call::<()>(cmd("REPLCONF").arg(name).arg(value)), |_| true)
+    };
     offer("capa", "psync2")?;
     // Since Redis 7 the RDB file, which we skip, can be left empty. It is then framed by a mark.
-    if offer("rdb-filter-only", "")? {
+    if offer("rdb-filter-only", "")?.is_some() {
         offer("capa", "eof")?;
     }
     let shared = shared.clone();

@@ -32,6 +32,7 @@ struct Answer {
     replies: Vec<Value>,
 }
 
+#[derive(Default)]
 pub(crate) struct Source {
     /// The node that the user has named.
     seed: Client,
@@ -55,16 +56,7 @@ impl Source {
         let is_redirected = |error: anyhow::Error| error.downcast_ref().is_some_and(is_redirection);
         let topology = Topology { primaries: [seed.address().to_owned()].into(), ..Topology::default() };
         let has_expiretime = probe.map_or_else(is_redirected, |_| true);
-        Self {
-            seed,
-            clients: HashMap::new(),
-            topology,
-            is_cluster: false,
-            shards: None,
-            database,
-            has_expiretime,
-            skews: HashMap::new(),
-        }
+        Self { seed, topology, database, has_expiretime, ..Self::default() }
     }
 
     /// A further client of the node that the user has named.

@@ -9,6 +9,8 @@ use std::net::IpAddr;
 
 use anyhow::{Context, ensure};
 
+use crate::client::{host, join};
+
 /// The primaries and replicas of a Redis Cluster, each as `host:port`.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Topology {
@@ -54,15 +56,6 @@ impl Topology {
 pub(super) fn redirection(text: &str, asked: &str) -> Option<String> {
     let (named, port) = text.split_once(' ')?.1.rsplit_once(':')?;
     Some(join(if named.is_empty() { host(asked) } else { named }, port))
-}
-
-/// The host of an address. That of a Unix socket is this machine.
-fn host(address: &str) -> &str {
-    address.rsplit_once(':').map_or("127.0.0.1", |(host, _)| host).trim_matches(['[', ']'])
-}
-
-fn join(host: &str, port: &str) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 #[cfg(test)]
