@@ -3,9 +3,8 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::bail;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use tercet_cli::datadir::DataDir;
+use reqwest::Method;
 use tercet_coordinator::status::ClusterStatus;
 
 use crate::frontend::{Frontend, FrontendAt};
@@ -32,39 +31,28 @@ const POLL: Duration = Duration::from_millis(500);
 const SILENT_MAX: u32 = 60;
 
 pub(crate) fn run(args: &DrainArgs) -> anyhow::Result<ExitCode> {
-    let frontend = match Frontend::find(&args.frontend) {
-        Ok(frontend) => frontend,
-        Err(error) => return unusable(&error),
-    };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    match runtime.block_on(drain(args, &frontend)) {
-        Ok(Ok(text)) => {
+    match Frontend::find(&args.frontend).and_then(|frontend| runtime.block_on(drain(args, &frontend))) {
+        Ok(answer) => {
+            let text = answer?;
             tell_supervisor(args);
             tercet_cli::output::message(&text);
             Ok(ExitCode::SUCCESS)
         }
-        Ok(Err(refused)) => {
-            eprintln!("tercet: {refused:#}");
-            Ok(ExitCode::from(tercet_cli::exit::FAILED))
+        Err(error) => {
+            eprintln!("tercet: {error:#}");
+            Ok(ExitCode::from(tercet_cli::exit::UNUSABLE))
         }
-        Err(error) => unusable(&error),
     }
 }
 
 /// Asks a local cluster's supervisor to record the drained worker before its data is removed.
 /// Failures are ignored, because the supervisor also polls the ring.
 pub(crate) fn tell_supervisor(args: &DrainArgs) {
-    let at = &args.frontend;
-    let local = at.rest.is_none().then(|| DataDir::locate(at.place.data_dir.as_deref()));
-    if let Some(running) = local.and_then(Result::ok).and_then(|dir| dir.running()) {
+    if let Some(running) = args.frontend.local_dir().and_then(|dir| dir.running()) {
         let drained = (!args.cancel && !args.no_wait).then(|| args.worker.clone());
         let _ = ask(&running.control, &Request::Look { drained });
     }
-}
-
-fn unusable(error: &anyhow::Error) -> anyhow::Result<ExitCode> {
-    eprintln!("tercet: {error:#}");
-    Ok(ExitCode::from(tercet_cli::exit::UNUSABLE))
 }
 
 /// Orders or cancels the drain, waits for it unless told not to, and returns the message for the user. The outer error
@@ -72,9 +60,9 @@ fn unusable(error: &anyhow::Error) -> anyhow::Result<ExitCode> {
 pub(crate) async fn drain(args: &DrainArgs, frontend: &Frontend) -> anyhow::Result<anyhow::Result<String>> {
     let worker = &args.worker;
     let path = format!("/admin/workers/{}/drain", utf8_percent_encode(worker, NON_ALPHANUMERIC));
-    let answer = if args.cancel { frontend.delete(&path).await? } else { frontend.post(&path).await? };
-    if let Err(refused) = answer {
-        return Ok(Err(refused));
+    let (code, body) = frontend.send(if args.cancel { Method::DELETE } else { Method::POST }, &path).await?;
+    if !(200..300).contains(&code) {
+        return Ok(Err(frontend.refusal(&path, code, &body)));
     }
     if args.cancel {
         return Ok(Ok(format!("{worker} stays, and gets its share of the ring again")));
@@ -85,9 +73,9 @@ pub(crate) async fn drain(args: &DrainArgs, frontend: &Frontend) -> anyhow::Resu
     let progress = Progress::new();
     let (mut newest, mut silent) = (0, 0);
     loop {
-        let status = match frontend.status().await {
+        let status = match frontend.cluster_status().await.flatten() {
             // A restarted frontend does not know the ring yet, and a stopping one does not answer.
-            Ok(status) if status.epoch >= newest.max(1) && !status.workers.is_empty() => status,
+            Ok((status, _)) if status.epoch >= newest.max(1) && !status.workers.is_empty() => status,
             Err(error) if silent >= SILENT_MAX => return Err(error),
             _ => {
                 silent += 1;
@@ -117,29 +105,4 @@ pub(crate) async fn drain(args: &DrainArgs, frontend: &Frontend) -> anyhow::Resu
 /// How many partitions the worker is a replica of. The status omits a drained worker that has stopped.
 fn holds(status: &ClusterStatus, worker: &str) -> usize {
     status.workers.iter().find(|w| w.id.as_str() == worker).map_or(0, |w| w.partitions)
-}
-
-impl Frontend {
-    async fn post(&self, path: &str) -> anyhow::Result<anyhow::Result<()>> {
-        self.order(reqwest::Method::POST, path).await
-    }
-
-    async fn delete(&self, path: &str) -> anyhow::Result<anyhow::Result<()>> {
-        self.order(reqwest::Method::DELETE, path).await
-    }
-
-    async fn order(&self, method: reqwest::Method, path: &str) -> anyhow::Result<anyhow::Result<()>> {
-        let (status, body) = self.send(method, path).await?;
-        Ok(match status {
-            200..300 => Ok(()),
-            _ => Err(self.refusal(path, status, &body)),
-        })
-    }
-
-    async fn status(&self) -> anyhow::Result<ClusterStatus> {
-        match self.cluster_status().await? {
-            Ok((status, _)) => Ok(status),
-            Err(refused) => bail!(refused),
-        }
-    }
 }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tercet_cli::args::{ClientTlsArgs, PasswordArgs, PlaceArgs};
 use tercet_cli::datadir::DataDir;
 use tercet_coordinator::status::ClusterStatus;
@@ -28,6 +27,13 @@ pub(crate) struct FrontendAt {
     pub(crate) tls: ClientTlsArgs,
 }
 
+impl FrontendAt {
+    /// Returns the data directory of the local cluster that the options select, or `None` if they name an address.
+    pub(crate) fn local_dir(&self) -> Option<DataDir> {
+        DataDir::locate(self.place.data_dir.as_deref()).ok().filter(|_| self.rest.is_none())
+    }
+}
+
 const STATUS: &str = "/admin/status";
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The most bytes of an unexpected response body that an error message quotes.
@@ -48,10 +54,7 @@ impl Frontend {
     /// Finds the frontend that the options select. Without `--rest`, that is the local cluster's if one is running,
     /// whose address and password are read from its data directory.
     pub(crate) fn find(at: &FrontendAt) -> anyhow::Result<Self> {
-        let local = match at.rest {
-            Some(_) => None,
-            None => DataDir::locate(at.place.data_dir.as_deref()).ok().filter(|dir| dir.running().is_some()),
-        };
+        let local = at.local_dir().filter(|dir| dir.running().is_some());
         let is_redis_url =
             at.rest.as_ref().is_some_and(|url| url.starts_with("redis") && url.contains("://"));
         anyhow::ensure!(
@@ -72,10 +75,7 @@ impl Frontend {
             }
             (None, None) => http::base_url("127.0.0.1:8080", tls.is_some()),
         };
-        let password = match at.password.read()? {
-            Some(password) => Some(password),
-            None => local.and_then(|dir| dir.password()),
-        };
+        let password = at.password.read()?.or_else(|| local?.password());
         Ok(Self { base, user: at.user.clone(), password, tls })
     }
 
@@ -83,17 +83,10 @@ impl Frontend {
     /// only if no response arrived.
     pub(crate) async fn send(&self, method: reqwest::Method, path: &str) -> anyhow::Result<(u16, Vec<u8>)> {
         let url = format!("{}{path}", self.base);
-        let client = http::Client::with_tls(&url, self.tls.clone())?;
-        let answer = match (&self.user, self.password.as_deref()) {
-            (None, password) => client.send(method, &url, password, TIMEOUT).await,
-            // The client turns a login in the URL into Basic authentication.
-            (Some(user), password) => {
-                let [user, password] = [user, password.unwrap_or_default()]
-                    .map(|text| utf8_percent_encode(text, NON_ALPHANUMERIC));
-                client
-                    .send(method, &url.replacen("://", &format!("://{user}:{password}@"), 1), None, TIMEOUT)
-                    .await
-            }
+        let request = http::Client::with_tls(&url, self.tls.clone())?.request(method, &url, TIMEOUT)?;
+        let answer = match (self.user.as_deref(), self.password.as_deref()) {
+            (None, password) | (Some(""), password @ None) => http::exchange(request, password).await,
+            (Some(user), password) => http::exchange(request.basic_auth(user, password), None).await,
         };
         answer.with_context(|| format!("no frontend answers at {url}"))
     }

@@ -4,17 +4,12 @@
 use std::time::Duration;
 
 use anyhow::Context;
+use reqwest::{Method, RequestBuilder};
 use tercet_cli::address;
 use tercet_tls::Tls;
 
 /// The size limit of a response body, in bytes. A status page has only kilobytes, so a larger body cannot be one.
 const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
-
-/// Makes `ring` the process's TLS provider. Call it before building a client. Idempotent.
-pub(crate) fn install_tls() {
-    // An error means that one is installed already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-}
 
 /// An HTTP client that follows no redirects and limits the size of responses. It is cheap to clone.
 #[derive(Clone, Debug)]
@@ -27,7 +22,8 @@ impl Client {
     /// Creates a client for the scheme of `url`. HTTPS uses the system's certificates. Plain HTTP goes to our own
     /// processes, so it bypasses proxies and loads no certificates, which a minimal container may lack.
     pub(crate) fn new(url: &str) -> anyhow::Result<Self> {
-        install_tls();
+        // reqwest needs a TLS provider. An error means that one is installed already.
+        let _ = rustls::crypto::ring::default_provider().install_default();
         let mut builder = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
         if !url.starts_with("https:") {
             builder = builder.no_proxy().tls_certs_only([]);
@@ -58,50 +54,39 @@ impl Client {
         bearer: Option<&str>,
         timeout: Duration,
     ) -> anyhow::Result<(u16, Vec<u8>)> {
-        self.send(reqwest::Method::GET, url, bearer, timeout).await
+        exchange(self.request(Method::GET, url, timeout)?, bearer).await
     }
 
-    /// Sends a request without a body, and returns the HTTP status and response body, even for an error status.
-    pub(crate) async fn send(
+    /// Prepares a request for [`exchange`].
+    pub(crate) fn request(
         &self,
-        method: reqwest::Method,
+        method: Method,
         url: &str,
-        bearer: Option<&str>,
         timeout: Duration,
-    ) -> anyhow::Result<(u16, Vec<u8>)> {
-        Self::exchange(self.for_url(url)?.request(method, url).timeout(timeout), bearer).await
+    ) -> anyhow::Result<RequestBuilder> {
+        Ok(self.for_url(url)?.request(method, url).timeout(timeout))
     }
+}
 
-    /// Posts a JSON document, and returns the HTTP status and response body, even for an error status.
-    pub(crate) async fn post(
-        &self,
-        url: &str,
-        bearer: Option<&str>,
-        timeout: Duration,
-        body: &serde_json::Value,
-    ) -> anyhow::Result<(u16, Vec<u8>)> {
-        Self::exchange(self.for_url(url)?.post(url).json(body).timeout(timeout), bearer).await
+/// Sends a request, and returns the HTTP status and response body, even for an error status.
+pub(crate) async fn exchange(
+    mut request: RequestBuilder,
+    bearer: Option<&str>,
+) -> anyhow::Result<(u16, Vec<u8>)> {
+    if let Some(token) = bearer {
+        request = request.bearer_auth(token);
     }
-
-    async fn exchange(
-        mut request: reqwest::RequestBuilder,
-        bearer: Option<&str>,
-    ) -> anyhow::Result<(u16, Vec<u8>)> {
-        if let Some(token) = bearer {
-            request = request.bearer_auth(token);
-        }
-        let mut response = request.send().await.map_err(|error| plain(&error))?;
-        let status = response.status().as_u16();
-        let mut body = Vec::new();
-        while let Some(chunk) = response.chunk().await.map_err(|error| plain(&error))? {
-            anyhow::ensure!(
-                body.len() + chunk.len() <= BODY_BYTES_MAX,
-                "the answer is larger than {BODY_BYTES_MAX} bytes"
-            );
-            body.extend_from_slice(&chunk);
-        }
-        Ok((status, body))
+    let mut response = request.send().await.map_err(|error| plain(&error))?;
+    let status = response.status().as_u16();
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(|error| plain(&error))? {
+        anyhow::ensure!(
+            body.len() + chunk.len() <= BODY_BYTES_MAX,
+            "the answer is larger than {BODY_BYTES_MAX} bytes"
+        );
+        body.extend_from_slice(&chunk);
     }
+    Ok((status, body))
 }
 
 /// Reduces a request error to its root cause, because "Connection refused" says more than "error sending request".

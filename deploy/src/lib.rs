@@ -120,12 +120,8 @@ pub fn run() -> ExitCode {
         Command::Export(args) => tercet_transfer::export::run(&args),
         Command::Demote(args) => tercet_transfer::sites::demote(&args).map(done),
         Command::Promote(args) => tercet_transfer::sites::promote(&args).map(done),
-        Command::Frontend(args) => {
-            role::frontend(args.flags, &ProcessEnvironment, args.exit_with_parent).map(done)
-        }
-        Command::Worker(args) => {
-            role::worker(args.flags, &ProcessEnvironment, args.exit_with_parent).map(done)
-        }
+        Command::Frontend(args) => role::frontend(args).map(done),
+        Command::Worker(args) => role::worker(args).map(done),
         Command::PostgresSettings(args) => Ok(output::report(args.settings())),
         Command::Certs(args) => certs::run(args),
         Command::Healthcheck(args) => healthcheck::run(&args),

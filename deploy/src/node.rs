@@ -26,10 +26,7 @@ pub(crate) struct NodeArgs {
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum NodeAction {
     /// Show the parts and their states
-    List {
-        #[command(flatten)]
-        place: PlaceArgs,
-    },
+    List(PlaceArgs),
     /// Stop a part gracefully, with SIGTERM or with PostgreSQL's fast shutdown
     Stop(NodeTarget),
     /// Kill a part (SIGKILL)
@@ -37,10 +34,7 @@ pub(crate) enum NodeAction {
     /// Start a part that is stopped, killed or has exited
     Start(NodeTarget),
     /// Add a worker with a PostgreSQL of its own; it joins the ring and gets its share of the data
-    Add {
-        #[command(flatten)]
-        place: PlaceArgs,
-    },
+    Add(PlaceArgs),
     /// Move a worker's data to the others, then stop it and delete its database
     Remove {
         /// The worker's name, such as w3
@@ -74,12 +68,12 @@ pub(crate) struct NodeTarget {
 pub(crate) fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
     let mut drain = None;
     let (place, request) = match args.action {
-        NodeAction::List { place } => (place, Request::List),
+        NodeAction::List(place) => (place, Request::List),
         NodeAction::Stop(target) => act(target, Action::Stop),
         NodeAction::Kill(target) => act(target, Action::Kill),
         NodeAction::Start(target) => act(target, Action::Start),
         NodeAction::MoveFrontend(args) => return failover::run(&args).map(tercet_cli::exit::done),
-        NodeAction::Add { place } => (place, Request::Add),
+        NodeAction::Add(place) => (place, Request::Add),
         NodeAction::Remove { id, place, user, password } => {
             let frontend =
                 FrontendAt { rest: None, user, place: place.clone(), password, tls: Default::default() };
@@ -143,7 +137,7 @@ pub(crate) struct Trouble {
 /// Returns the troubles of the local cluster that `at` selects. Drained workers are not missed.
 pub(crate) fn troubles(at: &FrontendAt) -> Vec<Trouble> {
     let find = || {
-        let dir = DataDir::locate(at.place.data_dir.as_deref()).ok().filter(|_| at.rest.is_none())?;
+        let dir = at.local_dir()?;
         let Answer::Parts { parts } = ask(&dir.running()?.control, &Request::List).ok()? else { return None };
         let (call, drained) = (Call::new(&dir), dir.manifest().ok()??.drained);
         let needed =
@@ -181,7 +175,7 @@ fn table(parts: &[PartStatus]) -> Table {
     for part in parts {
         table.add_row([
             part.id.clone(),
-            part.kind.name().to_owned(),
+            part.kind.to_string(),
             part.pid.map_or_else(|| "–".to_owned(), |pid| pid.to_string()),
             part.describe(),
             part.address.clone(),

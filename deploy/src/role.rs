@@ -9,31 +9,24 @@ use anyhow::Context;
 use tercet_common::memory::Headroom;
 use tercet_monitoring::metrics;
 use tercet_worker::store::PostgresStore;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use crate::logging;
 use crate::settings::process::Process;
 use crate::settings::sizing::{self, Plan};
 use crate::settings::spelling::misspelt_variables;
-use crate::settings::{Environment, Flags, ProcessEnvironment, frontend::FrontendRole, worker::WorkerRole};
+use crate::settings::{Flags, ProcessEnvironment, Role, frontend::FrontendRole, worker::WorkerRole};
+
+pub(crate) type FrontendArgs = RoleArgs<FrontendRole>;
+pub(crate) type WorkerArgs = RoleArgs<WorkerRole>;
 
 #[derive(clap::Args, Debug)]
-pub(crate) struct FrontendArgs {
+pub(crate) struct RoleArgs<R: Role> {
     #[command(flatten)]
-    pub(crate) flags: Flags<FrontendRole>,
+    pub(crate) flags: Flags<R>,
     /// Exit when standard input closes (used by `tercet up`)
     #[arg(long, hide = true)]
-    pub(crate) exit_with_parent: bool,
-}
-
-#[derive(clap::Args, Debug)]
-pub(crate) struct WorkerArgs {
-    #[command(flatten)]
-    pub(crate) flags: Flags<WorkerRole>,
-    /// Exit when standard input closes (used by `tercet up`)
-    #[arg(long, hide = true)]
-    pub(crate) exit_with_parent: bool,
+    exit_with_parent: bool,
 }
 
 /// The release and, if the build knew it, the commit.
@@ -44,12 +37,8 @@ pub(crate) const VERSION: &str = env!("TERCET_VERSION");
 const OPEN_FILES_MAX: u64 = 1 << 20;
 
 /// Runs a frontend until SIGTERM, SIGINT, or with `exit_with_parent` until standard input ends.
-pub(crate) fn frontend(
-    flags: Flags<FrontendRole>,
-    env: &dyn Environment,
-    exit_with_parent: bool,
-) -> anyhow::Result<()> {
-    let (mut config, process) = crate::settings::frontend::read(flags, env)?;
+pub(crate) fn frontend(RoleArgs { flags, exit_with_parent }: FrontendArgs) -> anyhow::Result<()> {
+    let (mut config, process) = crate::settings::frontend::read(flags, &ProcessEnvironment)?;
     config.version = VERSION;
     let caches = [
         ("owner-cache-bytes", config.owner_cache_bytes),
@@ -63,17 +52,13 @@ pub(crate) fn frontend(
     run("frontend", &process, exit_with_parent, async move |metrics, shutdown| {
         tracing::info!("{sizes}");
         keep_to(plan, config.memory.headroom.clone())?;
-        linked::frontend(config, metrics, shutdown).await
+        Ok(tercet_frontend::run(config, metrics, shutdown).await?)
     })
 }
 
 /// Runs a worker until SIGTERM, SIGINT, or with `exit_with_parent` until standard input ends.
-pub(crate) fn worker(
-    flags: Flags<WorkerRole>,
-    env: &dyn Environment,
-    exit_with_parent: bool,
-) -> anyhow::Result<()> {
-    let (mut config, process) = crate::settings::worker::read(flags, env)?;
+pub(crate) fn worker(RoleArgs { flags, exit_with_parent }: WorkerArgs) -> anyhow::Result<()> {
+    let (mut config, process) = crate::settings::worker::read(flags, &ProcessEnvironment)?;
     config.version = VERSION;
     end_on_panic();
     let parts = [("cache-bytes", config.cache_bytes), ("queue-bytes-max", config.queue_bytes_max)];
@@ -82,7 +67,8 @@ pub(crate) fn worker(
     run("worker", &process, exit_with_parent, async move |metrics, shutdown| {
         tracing::info!("{sizes}");
         keep_to(plan, plan.map(|plan| Headroom::new(plan.ceiling())).unwrap_or_default())?;
-        linked::worker(config, metrics, shutdown).await
+        let store = Arc::new(PostgresStore::new(&config)?);
+        Ok(tercet_worker::run(config, store, metrics, shutdown).await?)
     })
 }
 
@@ -106,28 +92,6 @@ fn end_on_panic() {
     }));
 }
 
-/// The functions that run the frontend's and the worker's library.
-mod linked {
-    use super::*;
-
-    pub(super) async fn frontend(
-        config: tercet_config::Config,
-        metrics: Metrics,
-        shutdown: CancellationToken,
-    ) -> anyhow::Result<()> {
-        Ok(tercet_frontend::run(config, metrics, shutdown).await?)
-    }
-
-    pub(super) async fn worker(
-        config: tercet_worker::Config,
-        metrics: Metrics,
-        shutdown: CancellationToken,
-    ) -> anyhow::Result<()> {
-        let store = Arc::new(PostgresStore::new(&config)?);
-        Ok(tercet_worker::run(config, store, metrics, shutdown).await?)
-    }
-}
-
 type Metrics = Option<metrics_exporter_prometheus::PrometheusHandle>;
 
 /// The setup that both roles share: logs, metrics, threads, signals.
@@ -147,7 +111,8 @@ where
         cancel_at_end_of_input(shutdown.clone())?;
     }
     let main = async {
-        cancel_on_signals(&shutdown)?;
+        let stop = shutdown.clone();
+        crate::signals::on_stop(None, move || stop.cancel())?;
         tracing::info!(role, version = VERSION, threads = process.threads, "starting");
         for warning in misspelt_variables(&ProcessEnvironment) {
             tracing::warn!("{warning}");
@@ -186,20 +151,6 @@ fn raise_file_limit() {
     if let Err(error) = raised {
         tracing::warn!(%error, "cannot raise the limit on open files; it may allow fewer clients than configured");
     }
-}
-
-/// Starts a graceful shutdown on SIGTERM or SIGINT.
-fn cancel_on_signals(shutdown: &CancellationToken) -> anyhow::Result<()> {
-    for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
-        let mut stream = signal(kind).context("watching for signals")?;
-        let shutdown = shutdown.clone();
-        tokio::spawn(async move {
-            while stream.recv().await.is_some() {
-                shutdown.cancel();
-            }
-        });
-    }
-    Ok(())
 }
 
 /// Shuts down at EOF on standard input. `tercet up` holds the pipe open and never writes, so EOF

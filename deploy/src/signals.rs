@@ -1,6 +1,24 @@
-//! Signal dispositions inherited from the parent process.
+//! Catches the signals that stop a process, and reads the dispositions that it has inherited.
 
+use anyhow::Context;
 use nix::sys::signal::Signal;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// Calls `stop` at each SIGINT and SIGTERM, and at each signal `also`, for as long as the runtime runs.
+pub(crate) fn on_stop(
+    also: Option<SignalKind>,
+    stop: impl Fn() + Clone + Send + 'static,
+) -> anyhow::Result<()> {
+    for kind in [SignalKind::interrupt(), SignalKind::terminate()].into_iter().chain(also) {
+        let (mut stream, stop) = (signal(kind).context("watching for signals")?, stop.clone());
+        tokio::spawn(async move {
+            while stream.recv().await.is_some() {
+                stop();
+            }
+        });
+    }
+    Ok(())
+}
 
 /// Whether the signal was ignored at startup, as SIGHUP is under `nohup`. Installing a handler
 /// would undo that. Always false outside Linux, where the only way to ask could also change it.

@@ -30,9 +30,8 @@ pub(crate) fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
             let text =
                 if tercet_cli::output::is_json() { raw } else { render(&status) + &missing(&args.frontend) };
             // A closed pipe (`| head`) is not an error.
-            let _ = std::io::Write::write_all(&mut std::io::stdout(), text.trim_end().as_bytes());
-            let _ = std::io::Write::write_all(&mut std::io::stdout(), b"\n");
-            Ok(ExitCode::from(if status.ready { 0 } else { tercet_cli::exit::FAILED }))
+            let _ = std::io::Write::write_fmt(&mut std::io::stdout(), format_args!("{}\n", text.trim_end()));
+            Ok(tercet_cli::exit::of(status.ready))
         }
         Err(error) => {
             eprintln!("tercet: {error:#}{}", missing(&args.frontend));

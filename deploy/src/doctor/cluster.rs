@@ -17,8 +17,7 @@ use crate::settings::spelling::misspelt_variables;
 use crate::up::preflight;
 
 pub(super) async fn check(report: &mut Report, at: &FrontendAt) {
-    let local = DataDir::locate(at.place.data_dir.as_deref()).ok();
-    let local = local.filter(|dir| at.rest.is_none() && dir.running().is_some());
+    let local = at.local_dir().filter(|dir| dir.running().is_some());
     let mut ignored = BTreeSet::from_iter(misspelt_variables(&ProcessEnvironment));
     ignored.extend(local.iter().filter_map(DataDir::running).flat_map(|running| running.warnings));
     ignored.iter().for_each(|warning| report.warning("settings", warning, ""));

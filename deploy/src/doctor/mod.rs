@@ -52,5 +52,5 @@ pub(crate) async fn run(args: DoctorArgs) -> anyhow::Result<ExitCode> {
         Some(Part::Worker(args)) => roles::worker(&mut report, args).await,
     }
     output::print(&report);
-    Ok(ExitCode::from(if report.has_problem() { tercet_cli::exit::FAILED } else { 0 }))
+    Ok(tercet_cli::exit::of(!report.has_problem()))
 }

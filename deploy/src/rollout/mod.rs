@@ -109,7 +109,8 @@ impl Api<'_> {
             "deleteOptions": {"preconditions": {"uid": pod["metadata"]["uid"]}},
         });
         let url = self.url("api/v1", &format!("pods/{}/eviction", name(pod)));
-        let (status, body) = self.client.post(&url, Some(&self.token()?), REQUEST_TIMEOUT, &eviction).await?;
+        let request = self.client.request(reqwest::Method::POST, &url, REQUEST_TIMEOUT)?.json(&eviction);
+        let (status, body) = http::exchange(request, Some(&self.token()?)).await?;
         let is_evicted = matches!(status, 200 | 201);
         ensure!(
             is_evicted || matches!(status, 404 | 409 | 429),

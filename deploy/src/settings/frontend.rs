@@ -57,13 +57,7 @@ pub(super) fn check(mut r: Reader<'_>) -> Result<(Config, Process), Problems> {
 
 /// Checks constraints that involve several settings.
 fn relations(r: &mut Reader<'_>, c: &Config) {
-    if !c.grpc_listen.ip().is_loopback() && c.cluster_secret.is_none() {
-        r.problem(format!(
-            "`listen` is {}, which other machines can reach: set `cluster-secret` (--cluster-secret-file, \
-             TERCET_CLUSTER_SECRET_FILE) to the same text on every part",
-            c.grpc_listen
-        ));
-    }
+    r.require_cluster_secret(c.grpc_listen, c.cluster_secret.is_some());
     if c.sentinel_open && c.sentinel_listen.is_none() {
         r.problem("`sentinel-open` needs a separate port: set `sentinel` too");
     }

@@ -28,7 +28,6 @@ use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use tercet_cli::address::ListenError;
 use tercet_cli::exit::{FAILED, UNUSABLE};
 use tercet_cli::text_file::read_text;
 pub(crate) use tercet_settings::parse::{shard_count, timeout, yes_no};
@@ -92,16 +91,6 @@ impl Environment for ProcessEnvironment {
 
     fn memory_limit(&self) -> Option<u64> {
         crate::memory::limit()
-    }
-}
-
-impl Environment for BTreeMap<&str, &str> {
-    fn get(&self, name: &str) -> Option<String> {
-        BTreeMap::get(self, name).map(|value| (*value).to_owned())
-    }
-
-    fn names(&self) -> Vec<String> {
-        self.keys().map(|name| (*name).to_owned()).collect()
     }
 }
 
@@ -354,23 +343,16 @@ impl<'a> Reader<'a> {
         self.parse(key, |text| parse(text).map_err(Invalid::from))
     }
 
-    /// Overwrites `into` with the value of an option, if it is set and valid.
-    pub(crate) fn apply<T>(&mut self, key: &str, into: &mut T, parse: impl Fn(&str) -> Result<T, String>) {
-        if let Some(value) = self.get(key, parse) {
-            *into = value;
-        }
-    }
-
-    /// Overwrites `into` with an address to listen on, if it is set and valid. A name that does not resolve is a
-    /// transient problem.
-    pub(crate) fn apply_listen<T>(
+    /// Overwrites `into` with the value of an option, if it is set and valid. The parser's error tells whether a problem
+    /// is transient, as that of a name which does not resolve is.
+    pub(crate) fn apply<T, E: Into<Invalid>>(
         &mut self,
         key: &str,
         into: &mut T,
-        parse: impl Fn(&str) -> Result<T, ListenError>,
+        parse: fn(&str) -> Result<T, E>,
     ) {
-        if let Some(address) = self.parse(key, |text| parse(text).map_err(Invalid::from)) {
-            *into = address;
+        if let Some(value) = self.parse(key, |text| parse(text).map_err(E::into)) {
+            *into = value;
         }
     }
 
@@ -477,6 +459,16 @@ pub(crate) mod tests {
     use super::*;
     use tercet_cli::address;
     use tercet_settings::parse::list;
+
+    impl Environment for BTreeMap<&str, &str> {
+        fn get(&self, name: &str) -> Option<String> {
+            BTreeMap::get(self, name).map(|value| (*value).to_owned())
+        }
+
+        fn names(&self) -> Vec<String> {
+            self.keys().map(|name| (*name).to_owned()).collect()
+        }
+    }
 
     /// Flags as the command line would give them.
     pub(crate) fn flags<R: Role>(pairs: &[(&str, &str)]) -> Flags<R> {

@@ -25,6 +25,16 @@ impl Reader<'_> {
         self.followed_secret("cluster-secret", check_lines)
     }
 
+    /// Notes a problem if other machines can reach the address `listen`, and no cluster secret guards it.
+    pub(super) fn require_cluster_secret(&mut self, listen: std::net::SocketAddr, has_secret: bool) {
+        if !listen.ip().is_loopback() && !has_secret {
+            self.problem(format!(
+                "`listen` is {listen}, which other machines can reach: set `cluster-secret` (--cluster-secret-file, \
+                 TERCET_CLUSTER_SECRET_FILE) to the same text on every part"
+            ));
+        }
+    }
+
     fn followed_secret(&mut self, key: &str, check: Check) -> Option<Secret> {
         let (text, file) = self.secret_with_file(key)?;
         if let Err(problem) = check(&text) {

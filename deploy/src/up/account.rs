@@ -15,16 +15,9 @@ use tokio::process::Command;
 #[derive(Clone, Debug)]
 pub(super) struct Account {
     /// The user that runs PostgreSQL in place of root, or `None` if it runs as the supervisor's own user.
-    run_as: Option<RunAsUser>,
+    run_as: Option<User>,
     /// The supervisor's and the workers' user: the one that PostgreSQL lets in.
     pub(super) own_name: String,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct RunAsUser {
-    name: String,
-    uid: Uid,
-    gid: Gid,
 }
 
 impl Account {
@@ -65,7 +58,7 @@ impl Account {
             );
         };
         let own_name = User::from_uid(uid)?.map_or_else(|| "root".to_owned(), |own| own.name);
-        Ok(Self { run_as: Some(RunAsUser { name: user.name, uid: user.uid, gid: user.gid }), own_name })
+        Ok(Self { run_as: Some(user), own_name })
     }
 
     /// The name of the user that PostgreSQL runs as in place of root.

@@ -91,13 +91,13 @@ impl UpArgs {
                 file.apply("frontends", &mut self.frontends, frontend_count);
             }
             if is_open("resp") {
-                file.apply_listen("resp", &mut self.resp, address::listen);
+                file.apply("resp", &mut self.resp, address::listen);
             }
             if is_open("rest") {
-                file.apply_listen("rest", &mut self.rest, address::listen);
+                file.apply("rest", &mut self.rest, address::listen);
             }
             if self.sentinel.is_none() {
-                file.apply_listen("sentinel", &mut self.sentinel, |text| address::listen(text).map(Some));
+                file.apply("sentinel", &mut self.sentinel, |text| address::listen(text).map(Some));
             }
             if is_open("data_dir") && is_open("ephemeral") {
                 self.place.data_dir = file.get("data-dir", path);

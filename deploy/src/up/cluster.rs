@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::process::Stdio;
-use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use futures_util::FutureExt;
 use nix::sys::signal::Signal;
 use tercet_cli::datadir::{DataDir, Manifest};
 use tercet_coordinator::status::{ClusterStatus, Role};
@@ -20,8 +20,8 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::account::Account;
-use super::control::{LocalBoxFuture, Supervised};
-use super::part::{Action, Handle, Kind, PartEvent, Probe, Spec};
+use super::control::Supervised;
+use super::part::{Action, Handle, Kind, PartEvent, Probe, Spec, until};
 use super::ports::{Listeners, Ports};
 use super::postgres::create;
 use super::postgres::find::Installation;
@@ -82,7 +82,9 @@ pub(super) struct Cluster {
     frontends: Vec<Handle>,
     client: http::Client,
     dir: DataDir,
-    psql: String,
+    /// The psql command line for the first worker's database.
+    pub(super) psql: String,
+    progress: Progress,
     factory: RefCell<PartFactory>,
     /// The lock that lets only one worker be added, replaced or removed at a time.
     adding: tokio::sync::Mutex<()>,
@@ -109,7 +111,7 @@ impl PartFactory {
         let server = Server::new(&self.plan.dir, &self.plan.run_dir, id);
         server.configure(&self.plan.dir, &self.plan.account, self.plan.memory.per_worker)?;
         let metrics = self.plan.ports.internal()?;
-        let spec = worker(&self.plan, &self.exe, id, &server, &self.grpc, metrics, self.client.clone());
+        let spec = worker(self, id, &server, metrics);
         let Plan { dir, installation, account, .. } = &self.plan;
         Ok((self.part(database(dir, installation, account, id, server)), self.part(spec)))
     }
@@ -121,6 +123,7 @@ impl Cluster {
         mut plan: Plan,
         hurry: &CancellationToken,
         news: mpsc::Sender<PartEvent>,
+        progress: Progress,
     ) -> anyhow::Result<Self> {
         let client = http::Client::with_tls("http:", plan.tls.as_ref().map(|tls| tls.client.clone()))?;
         let exe = std::env::current_exe().context("finding this program")?;
@@ -142,38 +145,28 @@ impl Cluster {
             client,
             dir,
             psql: psql.unwrap_or_default(),
+            progress,
             factory: RefCell::new(factory),
             adding: tokio::sync::Mutex::new(()),
         })
     }
 
-    /// All parts, as `tercet node list` shows them.
-    fn all_parts(&self) -> Vec<Handle> {
-        let (workers, databases) = (self.workers.borrow(), self.databases.borrow());
-        self.frontends.iter().chain(workers.iter()).chain(databases.iter()).cloned().collect()
-    }
-
     /// Adds and starts a worker with its own database. The frontend discovers it from its
     /// heartbeats and gives it a share of the ring.
-    async fn add_worker(&self, progress: &Progress) -> anyhow::Result<String> {
+    async fn add_node(&self) -> anyhow::Result<String> {
         let _one_at_a_time = self.adding.lock().await;
-        let (dir, installation, account, id) = {
-            let plan = &self.factory.borrow().plan;
-            let id = plan.manifest.next_worker();
-            (plan.dir.clone(), plan.installation.clone(), plan.account.clone(), id)
-        };
+        let id = self.factory.borrow().plan.manifest.next_worker();
         // An addition that was cut short may have left the database behind.
-        let missing = create::missing(&dir, std::slice::from_ref(&id))?;
-        if !missing.is_empty() {
-            progress.step(&format!("making the database of {id}"));
-            create::create(&dir, &installation, &account, &missing).await?;
+        if !create::missing(&self.dir, std::slice::from_ref(&id))?.is_empty() {
+            self.progress.step(&format!("making the database of {id}"));
+            self.create_database(&id).await?;
         }
         let (database, worker) = {
             let mut factory = self.factory.borrow_mut();
             let node = factory.node(&id)?;
             let manifest = &mut factory.plan.manifest;
             manifest.workers.push(id.clone());
-            dir.set_manifest(manifest)?;
+            self.dir.set_manifest(manifest)?;
             node
         };
         self.databases.borrow_mut().push(database.clone());
@@ -182,6 +175,13 @@ impl Cluster {
             part.act(Action::Start).await.map_err(|error| anyhow::anyhow!(error))?;
         }
         Ok(format!("{id} is added and started; it joins the ring and gets its share: see `tercet status`"))
+    }
+
+    /// Creates an empty database for the worker `id`, and returns the new path of anything that was in its place.
+    async fn create_database(&self, id: &str) -> anyhow::Result<Vec<PathBuf>> {
+        let installation = self.factory.borrow().plan.installation.clone();
+        let account = self.factory.borrow().plan.account.clone();
+        create::create(&self.dir, &installation, &account, &[id.to_owned()]).await
     }
 
     /// Returns the database of the worker `id` and the worker itself, or `None` if there is no such worker.
@@ -194,7 +194,7 @@ impl Cluster {
 
     /// Moves a worker's lost or damaged database aside and gives it an empty one. The worker joins
     /// the ring as a new member and gets its share.
-    async fn replace(&self, id: &str, progress: &Progress) -> anyhow::Result<String> {
+    async fn replace_database(&self, id: &str) -> anyhow::Result<String> {
         let _one_at_a_time = self.adding.lock().await;
         let parts = self.node(id).with_context(|| format!("there is no worker {id:?}"))?;
         // A typo must not discard a working database.
@@ -206,12 +206,8 @@ impl Cluster {
         for part in parts.iter().rev() {
             part.act(Action::Stop).await.map_err(anyhow::Error::msg)?;
         }
-        let (dir, installation, account) = {
-            let plan = &self.factory.borrow().plan;
-            (plan.dir.clone(), plan.installation.clone(), plan.account.clone())
-        };
-        progress.step(&format!("making an empty database for {id}"));
-        let aside = create::create(&dir, &installation, &account, &[id.to_owned()]).await?;
+        self.progress.step(&format!("making an empty database for {id}"));
+        let aside = self.create_database(id).await?;
         for part in &parts {
             part.act(Action::Start).await.map_err(anyhow::Error::msg)?;
         }
@@ -222,40 +218,8 @@ impl Cluster {
         ))
     }
 
-    /// Stops a drained worker and its database, forgets both parts, and deletes the database. The manifest keeps the
-    /// worker's name, so that no later worker gets it.
-    async fn remove(&self, id: &str, progress: &Progress) -> anyhow::Result<String> {
-        let _one_at_a_time = self.adding.lock().await;
-        // Someone may have cancelled the drain.
-        let holds_data = |status: ClusterStatus| {
-            status.workers.iter().any(|worker| worker.id.as_str() == id && worker.partitions > 0)
-        };
-        let is_in_use = self.look(progress).await.is_some_and(holds_data);
-        if is_in_use || !self.factory.borrow().plan.manifest.drained.iter().any(|drained| drained == id) {
-            bail!("{id:?} is not drained, so its data stays");
-        }
-        for part in self.node(id).iter().flatten().rev() {
-            part.act(Action::Stop).await.map_err(anyhow::Error::msg)?;
-        }
-        for parts in [&self.workers, &self.databases] {
-            parts.borrow_mut().retain(|part| node_of(part.id()) != id);
-        }
-        let database = self.dir.databases().join(id);
-        if database.exists() {
-            let shown = database.display().to_string();
-            let deleted = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(database)).await?;
-            deleted.with_context(|| format!("{id} is stopped, but {shown} cannot be deleted"))?;
-        }
-        Ok(format!("{id} is removed and its database deleted; the other workers hold its keys"))
-    }
-
-    /// The psql command line for the first worker's database.
-    pub(super) fn psql(&self) -> String {
-        self.psql.clone()
-    }
-
     pub(super) fn logs(&self) -> Vec<PathBuf> {
-        self.all_parts().iter().map(|part| part.status().log).collect()
+        self.parts().iter().map(|part| part.status().log).collect()
     }
 
     /// Starts all parts, each worker after its database, and waits until clients can read and
@@ -265,11 +229,10 @@ impl Cluster {
         &self,
         news: &mut mpsc::Receiver<PartEvent>,
         call: &Call,
-        progress: &Progress,
     ) -> anyhow::Result<()> {
         let (databases, workers) = (self.databases.borrow().clone(), self.workers.borrow().clone());
         let (n, version) = (workers.len(), self.factory.borrow().plan.installation.version.to_string());
-        progress.step(&format!("starting {n} PostgreSQL {version}, {n} workers and the frontend"));
+        self.progress.step(&format!("starting {n} PostgreSQL {version}, {n} workers and the frontend"));
         let mut starts = JoinSet::new();
         let frontend = self.frontends[0].clone();
         starts.spawn_local(async move { frontend.act(Action::Start).await.into_iter().collect() });
@@ -277,7 +240,7 @@ impl Cluster {
             starts.spawn_local(start_node(database, worker));
         }
         let mut failed = BTreeSet::new();
-        let mut ready = pin!(self.wait_until_ready(&self.frontends[0], progress));
+        let mut ready = pin!(self.wait_until_ready(&self.frontends[0]));
         // The deadline for stragglers, set once the cluster is ready.
         let mut deadline = None;
         while deadline.is_none() || !starts.is_empty() {
@@ -294,14 +257,14 @@ impl Cluster {
                         }
                         PartEvent::Recovered { id, .. } => _ = failed.remove(node_of(id)),
                     }
-                    progress.say(&call.tell(&news));
+                    self.progress.say(&call.tell(&news));
                 }
                 Some(outcome) = starts.join_next() => {
                     let texts: Vec<String> = outcome.context("starting a part")?;
                     // Print only the unusual starts.
-                    texts.iter().filter(|text| text.contains('(')).for_each(|text| progress.say(text));
+                    texts.iter().filter(|text| text.contains('(')).for_each(|text| self.progress.say(text));
                     if starts.is_empty() && deadline.is_none() {
-                        progress.step("waiting until every key has a quorum");
+                        self.progress.step("waiting until every key has a quorum");
                     }
                 }
                 () = &mut ready, if deadline.is_none() => {
@@ -316,16 +279,16 @@ impl Cluster {
         // The standbys start last, so that `frontend` is the active one.
         for (index, standby) in self.frontends.iter().enumerate().skip(1) {
             standby.act(Action::Start).await.map_err(anyhow::Error::msg)?;
-            self.wait_until_ready(standby, progress).await;
+            self.wait_until_ready(standby).await;
             let listeners = self.factory.borrow().plan.frontends[index];
-            progress.say(&format!("{} is ready: {listeners}", standby.id()));
+            self.progress.say(&format!("{} is ready: {listeners}", standby.id()));
         }
         Ok(())
     }
 
     /// Fetches the cluster status; `None` if the frontend does not answer or does not know the
     /// ring. Records drained workers, so that the next start does not need them.
-    pub(super) async fn look(&self, progress: &Progress) -> Option<ClusterStatus> {
+    pub(super) async fn poll_ring(&self) -> Option<ClusterStatus> {
         let frontend = self.frontends.iter().map(Handle::status).find(|frontend| frontend.pid.is_some())?;
         let (url, password) = (frontend.address + "/admin/status", self.dir.password());
         let (code, body) = self.client.get(&url, password.as_deref(), READY_TIMEOUT).await.ok()?;
@@ -333,22 +296,22 @@ impl Cluster {
         if status.epoch == 0 {
             return None;
         }
-        self.update_manifest(progress, |manifest| note_drained(manifest, &status));
+        self.update_manifest(|manifest| note_drained(manifest, &status));
         Some(status)
     }
 
     /// Changes the manifest's list of drained workers, and saves it if `change` returns true.
-    fn update_manifest(&self, progress: &Progress, change: impl FnOnce(&mut Manifest) -> bool) {
+    fn update_manifest(&self, change: impl FnOnce(&mut Manifest) -> bool) {
         let mut factory = self.factory.borrow_mut();
         let manifest = &mut factory.plan.manifest;
         if change(manifest)
             && let Err(error) = self.dir.set_manifest(manifest)
         {
-            progress.say(&format!("the list of drained workers cannot be saved: {error:#}"));
+            self.progress.say(&format!("the list of drained workers cannot be saved: {error:#}"));
         }
     }
 
-    async fn wait_until_ready(&self, frontend: &Handle, progress: &Progress) {
+    async fn wait_until_ready(&self, frontend: &Handle) {
         let url = frontend.status().address + "/readyz";
         let mut deadline = tokio::time::Instant::now() + WAITING_REPORT_INTERVAL;
         loop {
@@ -363,7 +326,7 @@ impl Cluster {
                     }
                     Err(error) => error.to_string(),
                 };
-                progress.say(&format!("not ready yet; {url} answers: {}", text.trim()));
+                self.progress.say(&format!("not ready yet; {url} answers: {}", text.trim()));
                 deadline += WAITING_REPORT_INTERVAL;
             }
             tokio::time::sleep(READY_POLL).await;
@@ -371,7 +334,7 @@ impl Cluster {
     }
 
     /// Stops the frontends first and the databases last.
-    pub(super) async fn stop(&self, progress: &Progress) {
+    pub(super) async fn stop(&self) {
         let (databases, workers) = (self.databases.borrow().clone(), self.workers.borrow().clone());
         for group in [self.frontends.clone(), workers, databases] {
             let mut stops = JoinSet::new();
@@ -382,7 +345,7 @@ impl Cluster {
                 if let Ok(Ok(text) | Err(text)) = outcome
                     && text.contains("killed")
                 {
-                    progress.say(&text);
+                    self.progress.say(&text);
                 }
             }
         }
@@ -415,13 +378,6 @@ pub(super) fn node_of(part: &str) -> &str {
     part.trim_end_matches("-db")
 }
 
-async fn until(moment: Option<tokio::time::Instant>) {
-    match moment {
-        Some(moment) => tokio::time::sleep_until(moment).await,
-        None => std::future::pending().await,
-    }
-}
-
 /// Updates the manifest's drained workers from the ring. Returns whether anything changed.
 fn note_drained(manifest: &mut Manifest, status: &ClusterStatus) -> bool {
     let mut news = false;
@@ -435,46 +391,53 @@ fn note_drained(manifest: &mut Manifest, status: &ClusterStatus) -> bool {
     news
 }
 
-/// The supervisor's end of the control socket.
-pub(super) struct ControlHandler {
-    pub(super) cluster: Rc<Cluster>,
-    pub(super) progress: Progress,
-}
-
-impl Supervised for ControlHandler {
+impl Supervised for Cluster {
+    /// All parts, as `tercet node list` shows them.
     fn parts(&self) -> Vec<Handle> {
-        self.cluster.all_parts()
+        let (workers, databases) = (self.workers.borrow(), self.databases.borrow());
+        self.frontends.iter().chain(workers.iter()).chain(databases.iter()).cloned().collect()
     }
 
-    fn add_worker(&self) -> LocalBoxFuture<'_, Result<String, String>> {
-        Box::pin(async {
-            let added = self.cluster.add_worker(&self.progress).await;
-            self.progress.finish();
-            added.map_err(|error| format!("{error:#}"))
-        })
+    async fn add_worker(&self) -> anyhow::Result<String> {
+        self.add_node().inspect(|_| self.progress.finish()).await
     }
 
-    fn replace<'a>(&'a self, id: &'a str) -> LocalBoxFuture<'a, Result<String, String>> {
-        Box::pin(async {
-            let replaced = self.cluster.replace(id, &self.progress).await;
-            self.progress.finish();
-            replaced.map_err(|error| format!("{error:#}"))
-        })
+    async fn replace(&self, id: &str) -> anyhow::Result<String> {
+        self.replace_database(id).inspect(|_| self.progress.finish()).await
     }
 
-    fn remove<'a>(&'a self, id: &'a str) -> LocalBoxFuture<'a, Result<String, String>> {
-        Box::pin(async {
-            self.cluster.remove(id, &self.progress).await.map_err(|error| format!("{error:#}"))
-        })
+    /// Stops a drained worker and its database, forgets both parts, and deletes the database. The manifest keeps the
+    /// worker's name, so that no later worker gets it.
+    async fn remove(&self, id: &str) -> anyhow::Result<String> {
+        let _one_at_a_time = self.adding.lock().await;
+        // Someone may have cancelled the drain.
+        let holds_data = |status: ClusterStatus| {
+            status.workers.iter().any(|worker| worker.id.as_str() == id && worker.partitions > 0)
+        };
+        let is_in_use = self.poll_ring().await.is_some_and(holds_data);
+        if is_in_use || !self.factory.borrow().plan.manifest.drained.iter().any(|drained| drained == id) {
+            bail!("{id:?} is not drained, so its data stays");
+        }
+        for part in self.node(id).iter().flatten().rev() {
+            part.act(Action::Stop).await.map_err(anyhow::Error::msg)?;
+        }
+        for parts in [&self.workers, &self.databases] {
+            parts.borrow_mut().retain(|part| node_of(part.id()) != id);
+        }
+        let database = self.dir.databases().join(id);
+        if database.exists() {
+            let shown = database.display().to_string();
+            let deleted = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(database)).await?;
+            deleted.with_context(|| format!("{id} is stopped, but {shown} cannot be deleted"))?;
+        }
+        Ok(format!("{id} is removed and its database deleted; the other workers hold its keys"))
     }
 
-    fn look(&self, drained: Option<String>) -> LocalBoxFuture<'_, ()> {
-        Box::pin(async move {
-            if let Some(worker) = drained {
-                self.cluster.update_manifest(&self.progress, |manifest| manifest.drained(&worker));
-            }
-            self.cluster.look(&self.progress).await;
-        })
+    async fn look(&self, drained: Option<String>) {
+        if let Some(worker) = drained {
+            self.update_manifest(|manifest| manifest.drained(&worker));
+        }
+        self.poll_ring().await;
     }
 
     fn print_result(&self, text: &str) {
@@ -503,15 +466,8 @@ pub(super) fn database(
     }
 }
 
-fn worker(
-    plan: &Plan,
-    exe: &std::path::Path,
-    id: &str,
-    server: &Server,
-    frontends: &[SocketAddr],
-    metrics: SocketAddr,
-    client: http::Client,
-) -> Spec {
+fn worker(factory: &PartFactory, id: &str, server: &Server, metrics: SocketAddr) -> Spec {
+    let PartFactory { plan, grpc, .. } = factory;
     let mut args = vec![
         "worker".to_owned(),
         flag("id", id),
@@ -521,7 +477,7 @@ fn worker(
         // The frontend learns the port from heartbeats.
         flag("listen", "127.0.0.1:0"),
         flag("metrics-listen", metrics),
-        flag("frontends", frontends.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",")),
+        flag("frontends", grpc.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",")),
     ];
     args.extend(plan.memory.per_worker.map(|bytes| flag("memory-bytes", bytes)));
     // Where all workers share few cores, fewer and larger commits are worth more than commits that
@@ -531,11 +487,11 @@ fn worker(
     if cores <= plan.manifest.workers.len() && plan.settings.set("TERCET_WRITERS").is_none() {
         args.push(flag("writers", 1));
     }
-    role(plan, exe, id.to_owned(), Kind::Worker, args, metrics, client)
+    role(factory, id.to_owned(), Kind::Worker, args, metrics)
 }
 
 fn frontend(factory: &PartFactory, index: usize) -> Spec {
-    let PartFactory { plan, exe, grpc, client, .. } = factory;
+    let PartFactory { plan, grpc, .. } = factory;
     let Listeners { resp, rest, sentinel } = plan.frontends[index];
     let id = if index == 0 { "frontend".to_owned() } else { format!("frontend{}", index + 1) };
     let mut args = vec![
@@ -555,7 +511,7 @@ fn frontend(factory: &PartFactory, index: usize) -> Spec {
     if plan.password {
         args.push(flag("password-file", plan.dir.password_file().display()));
     }
-    role(plan, exe, id, Kind::Frontend, args, welcome::dial(rest), client.clone())
+    role(factory, id, Kind::Frontend, args, welcome::dial(rest))
 }
 
 fn pauses() -> BackoffPolicy {
@@ -567,21 +523,14 @@ fn flag(key: &str, value: impl std::fmt::Display) -> String {
 }
 
 /// A part that runs this same binary. It gets the user's other settings as TERCET_… variables.
-fn role(
-    plan: &Plan,
-    exe: &std::path::Path,
-    id: String,
-    kind: Kind,
-    mut args: Vec<String>,
-    http_address: SocketAddr,
-    client: http::Client,
-) -> Spec {
-    let (exe, settings) = (exe.to_owned(), plan.settings.clone());
+fn role(factory: &PartFactory, id: String, kind: Kind, mut args: Vec<String>, address: SocketAddr) -> Spec {
+    let PartFactory { plan, exe, client, .. } = factory;
+    let (exe, settings) = (exe.clone(), plan.settings.clone());
     args.extend(plan.tls.iter().flat_map(|tls| tls.flags(kind)));
     if settings.set("TERCET_THREADS").is_none() {
         args.push(flag("threads", crate::settings::threads::for_local_part()));
     }
-    let url = http::base_url(&http_address.to_string(), kind == Kind::Frontend && plan.tls.is_some());
+    let url = http::base_url(&address.to_string(), kind == Kind::Frontend && plan.tls.is_some());
     Spec {
         kind,
         address: url.clone(),
@@ -596,7 +545,7 @@ fn role(
             death::with_parent(&mut command, Signal::SIGKILL);
             command
         }),
-        probe: Probe::Http(client, format!("{url}/healthz")),
+        probe: Probe::Http(client.clone(), format!("{url}/healthz")),
         start_deadline: ROLE_START,
         stop: ROLE_STOP,
         pauses: pauses(),

@@ -3,7 +3,6 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::Path;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,15 +59,13 @@ pub(crate) enum Answer {
     Failed { error: String },
 }
 
-pub(super) type LocalBoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
-
 /// The operations that the control socket offers. Results and errors are messages for the user.
 pub(super) trait Supervised: 'static {
     fn parts(&self) -> Vec<Handle>;
-    fn add_worker(&self) -> LocalBoxFuture<'_, Result<String, String>>;
-    fn replace<'a>(&'a self, worker: &'a str) -> LocalBoxFuture<'a, Result<String, String>>;
-    fn remove<'a>(&'a self, worker: &'a str) -> LocalBoxFuture<'a, Result<String, String>>;
-    fn look(&self, drained: Option<String>) -> LocalBoxFuture<'_, ()>;
+    async fn add_worker(&self) -> anyhow::Result<String>;
+    async fn replace(&self, worker: &str) -> anyhow::Result<String>;
+    async fn remove(&self, worker: &str) -> anyhow::Result<String>;
+    async fn look(&self, drained: Option<String>);
     /// Prints `text`, the result of a request, on the terminal of `tercet up`.
     fn print_result(&self, text: &str);
 }
@@ -133,12 +130,12 @@ async fn converse(mut stream: UnixStream, cluster: &impl Supervised) -> anyhow::
 
 async fn respond(request: Request, cluster: &impl Supervised) -> Answer {
     let parts = cluster.parts();
-    let done = |outcome: Result<String, String>| match outcome {
+    let done = |outcome: anyhow::Result<String>| match outcome {
         Ok(message) => {
             cluster.print_result(&message);
             Answer::Done { message }
         }
-        Err(error) => Answer::Failed { error },
+        Err(error) => Answer::Failed { error: format!("{error:#}") },
     };
     match request {
         Request::List => Answer::Parts { parts: parts.iter().map(Handle::status).collect() },
@@ -155,7 +152,7 @@ async fn respond(request: Request, cluster: &impl Supervised) -> Answer {
                 let shown: String = id.chars().take(80).collect();
                 Answer::Failed { error: format!("there is no part {shown:?}; there are {}", ids.join(", ")) }
             }
-            Some(part) => done(part.act(action).await),
+            Some(part) => done(part.act(action).await.map_err(anyhow::Error::msg)),
         },
     }
 }
@@ -192,21 +189,19 @@ mod tests {
             Vec::new()
         }
 
-        fn add_worker(&self) -> LocalBoxFuture<'_, Result<String, String>> {
-            Box::pin(async { Err("no room".to_owned()) })
+        async fn add_worker(&self) -> anyhow::Result<String> {
+            bail!("no room")
         }
 
-        fn replace<'a>(&'a self, _: &'a str) -> LocalBoxFuture<'a, Result<String, String>> {
-            Box::pin(async { Err("nothing to replace".to_owned()) })
+        async fn replace(&self, _: &str) -> anyhow::Result<String> {
+            bail!("nothing to replace")
         }
 
-        fn remove<'a>(&'a self, _: &'a str) -> LocalBoxFuture<'a, Result<String, String>> {
-            Box::pin(async { Err("nothing to remove".to_owned()) })
+        async fn remove(&self, _: &str) -> anyhow::Result<String> {
+            bail!("nothing to remove")
         }
 
-        fn look(&self, _: Option<String>) -> LocalBoxFuture<'_, ()> {
-            Box::pin(async {})
-        }
+        async fn look(&self, _: Option<String>) {}
 
         fn print_result(&self, _: &str) {}
     }

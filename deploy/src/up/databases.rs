@@ -5,6 +5,7 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use futures_util::future::join_all;
 use tercet_cli::datadir::DataDir;
+use tercet_machine::postgres::find_or_fetch;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -12,7 +13,7 @@ use super::account::Account;
 use super::part::{Action, Handle};
 use super::postgres::create;
 use super::postgres::server::Server;
-use super::{NEWS, RunDir, cluster, installation};
+use super::{NEWS, RunDir, cluster};
 use crate::progress::Progress;
 use crate::settings::sizing::LocalMemory;
 
@@ -33,7 +34,8 @@ pub(crate) async fn with_databases(
     workers.retain(|id| !missing.contains(id));
     ensure!(!workers.is_empty(), "no database is left in {root}");
     let major = workers.iter().find_map(|id| create::major_of(&dir.databases().join(id)).ok());
-    let installation = installation(postgres_bin, &dir.programs(), major, progress).await?;
+    let installation =
+        find_or_fetch(postgres_bin, &dir.programs(), major, |text| progress.step(text)).await?;
     let run_dir = RunDir::choose(dir, &account, &workers)?;
 
     let available = crate::memory::limit();

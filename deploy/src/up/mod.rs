@@ -42,14 +42,15 @@ use indicatif::HumanBytes;
 use nix::sys::signal::Signal;
 use tercet_cli::datadir::{DataDir, Manifest, Running};
 use tercet_coordinator::status::ChangeStatus;
-use tokio::signal::unix::{SignalKind, signal};
+use tercet_machine::postgres::find_or_fetch;
+use tokio::signal::unix::SignalKind;
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use self::access::{Access, Login};
 use self::account::Account;
-use self::cluster::{Cluster, ControlHandler, Plan, node_of};
+use self::cluster::{Cluster, Plan, node_of};
 use self::part::{Failure, Kind, PartEvent};
 use self::ports::{Listeners, Ports};
 use self::postgres::find::Installation;
@@ -96,19 +97,8 @@ struct Interrupt {
 impl Interrupt {
     fn watch(&self) -> anyhow::Result<()> {
         let hangup = (!signals::is_ignored(Signal::SIGHUP)).then(SignalKind::hangup);
-        for kind in [SignalKind::interrupt(), SignalKind::terminate()].into_iter().chain(hangup) {
-            let mut stream = signal(kind).context("watching for signals")?;
-            let this = self.clone();
-            tokio::task::spawn_local(async move {
-                while stream.recv().await.is_some() {
-                    if this.stop.is_cancelled() {
-                        this.hurry.cancel();
-                    }
-                    this.stop.cancel();
-                }
-            });
-        }
-        Ok(())
+        let Self { stop, hurry } = self.clone();
+        signals::on_stop(hangup, move || if stop.is_cancelled() { hurry.cancel() } else { stop.cancel() })
     }
 }
 
@@ -195,11 +185,10 @@ async fn up(mut args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
         memory,
         tls: tls.clone(),
     };
-    let cluster = Rc::new(Cluster::new(plan, &interrupt.hurry, news)?);
+    let cluster = Rc::new(Cluster::new(plan, &interrupt.hurry, news, progress.clone())?);
     let control = run_dir.path.join("control.sock");
     let listener = control::listen(&control)?;
-    let handler = ControlHandler { cluster: Rc::clone(&cluster), progress: progress.clone() };
-    let server = tokio::task::spawn_local(control::serve(listener, Rc::new(handler)));
+    let server = tokio::task::spawn_local(control::serve(listener, Rc::clone(&cluster)));
     dir.set_running(&Running {
         pid: i32::try_from(std::process::id()).unwrap_or_default(),
         control,
@@ -215,7 +204,7 @@ async fn up(mut args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
     let call = Call::new(&dir);
     let (mut is_sharded, mut login) = (false, Login::None);
     let start = async {
-        cluster.start(&mut told, &call, progress).await?;
+        cluster.start(&mut told, &call).await?;
         let first =
             Frontend::at(welcome::dial(rest), password.clone(), tls.as_ref().map(|tls| tls.client.clone()));
         let shards = shards::spread(&first, args.shards, frontends.len()).await?;
@@ -231,10 +220,9 @@ async fn up(mut args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
     if started.is_ok() && !interrupt.stop.is_cancelled() {
         progress.finish();
         welcome::print_ready(begun.elapsed(), resp, rest, dir.root());
-        let psql = cluster.psql();
         let tls = tls.as_ref().map(LocalTls::client_options);
         let access = Access { resp, rest, login, protected_mode: settings.frontend.protected_mode };
-        progress.say(&welcome::welcome(&access, &call, &psql, tls.as_deref(), is_sharded));
+        progress.say(&welcome::welcome(&access, &call, &cluster.psql, tls.as_deref(), is_sharded));
         if is_sharded {
             progress.say(&welcome::shards_note(&call, args.shards.is_none()));
         }
@@ -250,7 +238,7 @@ async fn up(mut args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
     }
     progress.say("stopping");
     server.abort();
-    cluster.stop(progress).await;
+    cluster.stop().await;
     dir.clear_running();
     if started.is_ok() {
         progress.say("stopped");
@@ -293,7 +281,8 @@ async fn prepare(
         // until the user restores it or asks for an empty one with `tercet node replace`.
         missing.clear();
     }
-    let installation = installation(args.postgres_bin.as_deref(), &dir.programs(), major, progress).await?;
+    let announce = |text: &str| progress.step(text);
+    let installation = find_or_fetch(args.postgres_bin.as_deref(), &dir.programs(), major, announce).await?;
     account.check_passage(&installation.bin)?;
     if !missing.is_empty() {
         progress.step(&format!(
@@ -314,16 +303,6 @@ async fn prepare(
     Ok((installation, manifest))
 }
 
-/// Finds PostgreSQL on this machine, or downloads it.
-async fn installation(
-    explicit: Option<&Path>,
-    programs: &Path,
-    major: Option<u32>,
-    progress: &Progress,
-) -> anyhow::Result<Installation> {
-    tercet_machine::postgres::find_or_fetch(explicit, programs, major, |text| progress.step(text)).await
-}
-
 /// Reports events from the parts until a shutdown is requested.
 async fn watch_over(
     cluster: &Cluster,
@@ -339,7 +318,7 @@ async fn watch_over(
     loop {
         tokio::select! {
             () = interrupt.stop.cancelled() => return,
-            _ = look.tick() => if let Some(status) = cluster.look(progress).await {
+            _ = look.tick() => if let Some(status) = cluster.poll_ring().await {
                 show_change(status.ring.change, &mut changing, progress);
                 if changing.is_none() {
                     look.reset_after(IDLE_POLL_INTERVAL);

@@ -15,9 +15,11 @@
 //! and read its state from a watch. All tasks run on the main thread, from which every child is
 //! spawned (see [`super::death`]).
 
+use std::fmt;
+use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::ExitStatus;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -48,13 +50,10 @@ pub(crate) enum Kind {
     Frontend,
 }
 
-impl Kind {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Database => "database",
-            Self::Worker => "worker",
-            Self::Frontend => "frontend",
-        }
+impl fmt::Display for Kind {
+    /// Writes the name that JSON has too.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
     }
 }
 
@@ -70,16 +69,10 @@ pub(crate) enum State {
     Exited,
 }
 
-impl State {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Starting => "starting",
-            Self::Running => "running",
-            Self::Stopping => "stopping",
-            Self::Stopped => "stopped",
-            Self::Killed => "killed",
-            Self::Exited => "exited",
-        }
+impl fmt::Display for State {
+    /// Writes the name that JSON has too.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
     }
 }
 
@@ -111,7 +104,7 @@ impl PartStatus {
 
     /// Describes the part's state for the user, with its cause, its restarts and the time until the next attempt.
     pub(crate) fn describe(&self) -> String {
-        let mut text = self.state.name().to_owned();
+        let mut text = self.state.to_string();
         if let Some(detail) = &self.detail {
             text.push_str(&format!(" ({detail})"));
         }
@@ -131,9 +124,7 @@ impl PartStatus {
 }
 
 fn now_ms() -> u64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .map_or(0, |d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX))
+    tercet_common::UnixMillis::of_machine().0.try_into().unwrap_or(0)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -311,13 +302,6 @@ impl Part {
                     None => std::future::pending().await,
                 }
             };
-            let retry_at = self.retry_at;
-            let pause = async {
-                match retry_at {
-                    Some(at) => tokio::time::sleep_until(at).await,
-                    None => std::future::pending().await,
-                }
-            };
             tokio::select! {
                 biased;
                 exit = exit => {
@@ -333,7 +317,7 @@ impl Part {
                     };
                     let _ = reply.send(outcome);
                 }
-                () = pause => {
+                () = until(self.retry_at) => {
                     self.status.send_modify(|status| status.restarts += 1);
                     if let Ok(text) = self.start().await {
                         self.tell(PartEvent::Recovered { id: self.spec.id.clone(), text });
@@ -532,6 +516,14 @@ impl Part {
     }
 }
 
+/// Waits until `moment`, or forever if there is none.
+pub(super) async fn until(moment: Option<tokio::time::Instant>) {
+    match moment {
+        Some(moment) => tokio::time::sleep_until(moment).await,
+        None => std::future::pending().await,
+    }
+}
+
 /// Sends a signal to a child process. The child must not have been reaped yet, so that its pid cannot have been reused.
 fn send(pid: u32, signal: Signal) {
     if let Some(pid) = i32::try_from(pid).ok().filter(|pid| *pid > 1) {
@@ -542,7 +534,6 @@ fn send(pid: u32, signal: Signal) {
 /// Whether the process exited with an error or crashed. SIGKILL counts, because the OOM killer
 /// sends it.
 fn has_failed(exit: ExitStatus) -> bool {
-    use std::os::unix::process::ExitStatusExt;
     const CRASHES: [Signal; 6] =
         [Signal::SIGABRT, Signal::SIGSEGV, Signal::SIGBUS, Signal::SIGILL, Signal::SIGFPE, Signal::SIGKILL];
     let signal = exit.signal().and_then(|signal| Signal::try_from(signal).ok());
@@ -550,7 +541,6 @@ fn has_failed(exit: ExitStatus) -> bool {
 }
 
 fn describe(exit: &std::io::Result<ExitStatus>) -> String {
-    use std::os::unix::process::ExitStatusExt;
     match exit {
         Ok(status) => match (status.code(), status.signal()) {
             (Some(code), _) => format!("exited with code {code}"),

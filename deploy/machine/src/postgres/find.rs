@@ -209,15 +209,9 @@ fn package_hint(os_release: &str, macos: bool, major: Option<u32>) -> String {
             None => "sudo apt install postgresql".to_owned(),
         }
     } else if is("fedora") || is("rhel") || is("centos") {
-        match major {
-            Some(major) => format!("sudo dnf install postgresql{major}-server"),
-            None => "sudo dnf install postgresql-server".to_owned(),
-        }
+        format!("sudo dnf install postgresql{number}-server")
     } else if is("alpine") {
-        format!(
-            "doas apk add postgresql{}",
-            if number.is_empty() { super::fetch::MAJOR.to_string() } else { number }
-        )
+        format!("doas apk add postgresql{}", major.unwrap_or(super::fetch::MAJOR))
     } else if is("arch") {
         "sudo pacman -S postgresql".to_owned()
     } else if is("suse") || is("opensuse") {

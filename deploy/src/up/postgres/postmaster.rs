@@ -77,15 +77,11 @@ pub(in crate::up) async fn make_way(place: &ServerPaths) -> anyhow::Result<Optio
             // The postmaster is gone, so these backends are exiting anyway.
             None => processes(database, None).into_iter().for_each(|pid| send(pid, Signal::SIGQUIT)),
         }
-        let deadline = Instant::now() + timeout;
-        while Instant::now() < deadline {
-            if processes(database, postmaster).is_empty() {
-                return Ok(Some(format!(
-                    "stopped a PostgreSQL that an earlier run left behind ({} processes)",
-                    ours.len()
-                )));
-            }
-            tokio::time::sleep(POLL).await;
+        if ends_within(database, postmaster, timeout).await {
+            let count = ours.len();
+            return Ok(Some(format!(
+                "stopped a PostgreSQL that an earlier run left behind ({count} processes)"
+            )));
         }
     }
     bail!(
@@ -136,9 +132,14 @@ pub(in crate::up) fn kill_all(database: &Path, postmaster: u32) {
 /// Waits a few seconds at most until no process of the server is left, so that a new one finds its shared memory free.
 /// Returns whether they are all gone.
 pub(in crate::up) async fn gone(database: &Path) -> bool {
-    let deadline = Instant::now() + IMMEDIATE_SHUTDOWN;
+    ends_within(database, None, IMMEDIATE_SHUTDOWN).await
+}
+
+/// Waits until no process of the server is left, and returns whether that has happened within `timeout`.
+async fn ends_within(database: &Path, postmaster: Option<i32>, timeout: Duration) -> bool {
+    let deadline = Instant::now() + timeout;
     while Instant::now() < deadline {
-        if processes(database, None).is_empty() {
+        if processes(database, postmaster).is_empty() {
             return true;
         }
         tokio::time::sleep(POLL).await;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use tercet_cli::datadir::{DataDir, Manifest};
-use tercet_machine::postgres::SUPERUSER;
+use tercet_machine::postgres::{SUPERUSER, find_or_fetch};
 
 use super::create::{self, major_of, program, run};
 use super::find::{self, Installation};
@@ -52,7 +52,7 @@ pub(in crate::up) async fn at_start(
     }
     let old = match &args.old_postgres_bin {
         Some(bin) => find::find(Some(bin), &dir.programs(), Some(major)).context("--old-postgres-bin")?,
-        None => crate::up::installation(None, &dir.programs(), Some(major), progress)
+        None => find_or_fetch(None, &dir.programs(), Some(major), |text| progress.step(text))
             .await
             .context("the upgrade needs the old PostgreSQL, too (see --old-postgres-bin)")?,
     };
