@@ -20,8 +20,6 @@
 use crate::body::{APART, INLINE_BYTES_MAX};
 use crate::{Ballot, Body, BodyId, Content, Incarnation, Row};
 
-/// The feature level of a worker that can leave up to 16,384 keys out of a count, as release 0.5.0 can.
-pub const KNOWS_COUNT_EXCEPTIONS: u32 = 6;
 /// The feature level of a worker that can leave up to [`crate::message::COUNT_EXCEPTIONS_MAX`] keys out of a count.
 /// Release 0.5.0 lacks it.
 pub const KNOWS_LARGE_COUNTS: u32 = 10;

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use crate::damage::{Flaw, Vote};
-pub use crate::earlier::{KNOWS_COUNT_EXCEPTIONS, KNOWS_HOLDERS, KNOWS_LARGE_COUNTS, KNOWS_THIN_FRAMES};
 use crate::{
     Ballot, Body, Epoch, Incarnation, Key, PartitionId, Promise, Row, SyncReply, SyncRequest, VectorClock,
     WorkerIx,

@@ -2,7 +2,8 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use tercet_common::message::{COUNT_EXCEPTIONS_MAX, KNOWS_HOLDERS, KNOWS_LARGE_COUNTS, KNOWS_THIN_FRAMES};
+use tercet_common::earlier::{KNOWS_HOLDERS, KNOWS_LARGE_COUNTS, KNOWS_THIN_FRAMES};
+use tercet_common::message::COUNT_EXCEPTIONS_MAX;
 
 /// The most keys that a worker of release 0.5.0 can leave out of a count.
 const OLD_EXCEPTIONS_MAX: usize = 16 * 1024;

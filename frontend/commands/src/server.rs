@@ -42,11 +42,6 @@ pub trait Server {
     }
 
     fn set_raw(&self, _key: &Key, _is_raw: bool) {}
-
-    /// Returns whether some worker is of a release that cannot store Bloom filters.
-    fn refuses_bloom_filters(&self) -> bool {
-        false
-    }
 }
 
 /// A [`Server`] with only the default methods. A view uses it if it was given no server.

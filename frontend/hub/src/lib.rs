@@ -148,9 +148,6 @@ impl Hub {
         &self.shared.size_limit
     }
 
-    /// Does nothing: every worker within the upgrade window can store all types of values.
-    pub fn set_worker_features(&self, _features: u32) {}
-
     /// Changes `maxmemory` or its policy.
     pub fn change_size_limit(&self, change: impl FnOnce(&mut Settings)) {
         self.shared.usage.follow(&self.shared.size_limit.change(change));
