@@ -42,6 +42,12 @@ pub(super) struct Arena<T> {
     generation_mask: u64,
 }
 
+impl<T> Default for Arena<T> {
+    fn default() -> Self {
+        Self::new(crate::CallId::BITS)
+    }
+}
+
 impl<T> Arena<T> {
     /// Creates an empty arena whose ids stay below `2^id_bits`. The index takes 32 of these bits.
     pub(super) fn new(id_bits: u32) -> Self {
@@ -90,6 +96,14 @@ impl<T> Arena<T> {
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
         self.entries.iter_mut().filter_map(|entry| entry.item.as_mut())
+    }
+
+    pub(super) fn values(&self) -> impl Iterator<Item = &T> {
+        self.iter().map(|(_, item)| item)
+    }
+
+    pub(super) fn ids_where(&self, wanted: impl Fn(&T) -> bool) -> Vec<Id> {
+        self.iter().filter(|(_, item)| wanted(item)).map(|(id, _)| id).collect()
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (Id, &T)> {

@@ -4,310 +4,287 @@
 //! highest version among the answers. After a put that was refused or went unanswered, the base also shows
 //! what became of that put: it arrived, it can never be chosen, or its outcome is uncertain. The rules:
 //! `docs/protocol/writes.md#bases`.
+//!
+//! If too few replicas can vouch for a version to form a quorum, `docs/protocol/damage.md#damaged-copies` applies.
 
 use smallvec::SmallVec;
 use tercet_common::damage::{Flaw, Tally, Vote, is_unconfirmed};
 use tercet_common::message::ReplicaVersion;
-use tercet_common::mutants::{self, Mutant};
-use tercet_common::{PartitionId, Promise, Refusal, ReplicaReply, ReplicaRequest};
+use tercet_common::pages::Pager;
+use tercet_common::{Content, Key, Refusal, ReplicaReply, ReplicaRequest, Row};
 
-use super::arena::Id;
-use super::key_queue::{Batch, Origin, Phase};
-use super::{Answer, Core, Replicas, Target, WorkerIx};
+use crate::batch::{Batch, Next, Origin};
+use crate::calls::Answer;
+use crate::key_queue::{Outcome, Step};
 use crate::op::OpError;
+use crate::partition::Stamp;
+use crate::partition::ownership::Ownership;
 use crate::rare::Branch;
+use crate::reach::Reach;
+use crate::sequence::Sequence;
+use crate::{Counts, Group, Outbox, Replicas, WorkerIx};
 
 /// A read of a key's base that is under way, with the batch of operations that waits for it.
+///
+/// Invariant: the read ends with [`Outcome::Done`] or [`Outcome::Damaged`] only while the partition still has its
+/// `stamp`. After the former, `answers` has only those that may be used, with the highest ballot first.
 pub(super) struct Base {
-    pub(super) batch: Batch,
-    /// The promise and generation under which the replicas were asked. If either changes, the
-    /// answers are void: another owner or a flush may have intervened.
-    pub(super) promise: Promise,
-    pub(super) generation: u64,
-    pub(super) asked: SmallVec<[(WorkerIx, Asked); 3]>,
-    pub(super) answers: SmallVec<[(WorkerIx, ReplicaVersion); 3]>,
-    /// Each answering replica's vote, from which damaged copies are judged. There is one for each of the
-    /// `answers`.
-    pub(super) votes: SmallVec<[Vote; 3]>,
-    pub(super) attempts: u32,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Asked {
-    Pending,
-    Answered,
-    Failed,
+    batch: Batch,
+    /// The stamp under which the replicas were asked.
+    stamp: Stamp,
+    /// The replicas that have been asked, and whether each one's request has failed.
+    asked: SmallVec<[(WorkerIx, bool); 3]>,
+    answers: SmallVec<[(WorkerIx, ReplicaVersion); 3]>,
+    /// Each answering replica's vote, from which damaged copies are judged.
+    votes: SmallVec<[Vote; 3]>,
+    attempts: u32,
 }
 
 impl Base {
-    fn add(&mut self, worker: WorkerIx, flaw: Option<Flaw>, held: ReplicaVersion) {
-        self.votes.push(held.vote(worker, flaw));
-        self.answers.push((worker, held));
-    }
-}
-
-impl Core {
-    /// Starts to read the base for a batch of operations on one key, or makes the batch wait if the partition
-    /// takes no puts. Only a minimal quorum is asked at first; more replicas are asked when one is slow or
-    /// fails.
-    pub(super) fn start_base(&mut self, id: Id, batch: Batch) {
-        let Some(partition) = self.queues.get(id).map(|queue| queue.partition) else { return };
-        let open = self.partition(partition).and_then(|p| Some((p.open_promise()?, p.generation())));
-        let Some((promise, generation)) = open else { return self.wait(id, Some(batch)) };
-        let Some(queue) = self.queues.get_mut(id) else { return };
-        queue.round += 1;
-        let (asked, answers) = (SmallVec::new(), SmallVec::new());
-        queue.phase = Phase::Base(Box::new(Base {
-            batch,
-            promise,
-            generation,
-            asked,
-            answers,
-            votes: SmallVec::new(),
-            attempts: 0,
-        }));
-        let quorum = self.quorum_up_to_date(partition);
-        self.send_base(id, &quorum);
-        self.set_queue_timer(id, self.tuning.hedge_after);
+    /// Begins the read. Only a minimal quorum is asked at first; more replicas are asked when one is slow or fails.
+    pub(super) fn begin(batch: Batch, stamp: Stamp, reach: &Reach) -> (Box<Self>, Step) {
+        // The replica that gets deferred puts is avoided, because it may be behind.
+        let spare = reach.workers.spare(reach.group());
+        let send = reach.quorum(|w| Some(w) != spare);
+        let (asked, answers) = (send.iter().map(|w| (*w, false)).collect(), SmallVec::new());
+        let base = Box::new(Self { batch, stamp, asked, answers, votes: SmallVec::new(), attempts: 0 });
+        (base, Step { send, timer: Some(reach.tuning.hedge_after), ..Step::default() })
     }
 
-    /// Sends the get-for-write to one more available replica. In a joint epoch all remaining replicas are
-    /// asked, since any of them may be needed for the quorum.
-    fn ask_base_more(&mut self, id: Id) {
-        let Some((partition, open)) = self.base_open(id, |state| state.is_none()) else { return };
-        let joint = self.partition(partition).is_some_and(|p| p.group.is_joint());
-        let open: Replicas = open.into_iter().filter(|w| self.is_available(*w)).collect();
-        self.send_base(id, if joint { &open } else { open.get(..1).unwrap_or_default() });
+    pub(super) fn batch(&self) -> &Batch {
+        &self.batch
     }
 
-    /// Returns the partition of a queue that is reading its base, and the replicas whose request state
-    /// satisfies `is`. The predicate gets `None` for a replica that has not been asked yet.
-    fn base_open(&self, id: Id, is: impl Fn(Option<Asked>) -> bool) -> Option<(PartitionId, Replicas)> {
-        let queue = self.queues.get(id)?;
-        let Phase::Base(base) = &queue.phase else { return None };
-        let state = |w: WorkerIx| base.asked.iter().find(|(asked, _)| *asked == w).map(|(_, state)| *state);
-        let open = self.replicas(queue.partition).into_iter().filter(|w| is(state(*w))).collect();
-        Some((queue.partition, open))
+    pub(super) fn into_batch(self) -> Batch {
+        self.batch
     }
 
-    fn send_base(&mut self, id: Id, workers: &[WorkerIx]) {
-        for worker in workers {
-            let Some(queue) = self.queues.get(id) else { return };
-            let Phase::Base(base) = &queue.phase else { return };
-            let request = ReplicaRequest::GetForWrite { promise: base.promise, key: queue.key.clone() };
-            if self.call(*worker, Target::KeyQueue(id, queue.round), request)
-                && let Some(Phase::Base(base)) = self.queues.get_mut(id).map(|queue| &mut queue.phase)
-            {
-                base.asked.retain(|(asked, _)| asked != worker);
-                base.asked.push((*worker, Asked::Pending));
+    pub(super) fn request(&self, key: &Key) -> ReplicaRequest {
+        ReplicaRequest::GetForWrite { promise: self.stamp.promise, key: key.clone() }
+    }
+
+    /// Whether a replica's request has failed, or `None` if it has not been asked.
+    fn has_failed(&self, worker: WorkerIx) -> Option<bool> {
+        self.asked.iter().find(|(asked, _)| *asked == worker).map(|(_, has_failed)| *has_failed)
+    }
+
+    fn has_voted(&self, worker: WorkerIx) -> bool {
+        self.votes.iter().any(|vote| vote.worker == worker)
+    }
+
+    fn mark(&mut self, worker: WorkerIx, has_failed: bool) {
+        self.asked.retain(|(asked, _)| *asked != worker);
+        self.asked.push((worker, has_failed));
+    }
+
+    /// Asks one more available replica. In a joint epoch all remaining replicas are asked, since any of them may be
+    /// needed for the quorum.
+    fn ask_more(&mut self, reach: &Reach, send: &mut Replicas) {
+        for worker in reach.group().everyone() {
+            if self.has_failed(worker).is_none() && reach.workers.is_available(worker) {
+                self.mark(worker, false);
+                send.push(worker);
+                if !reach.group().is_joint() {
+                    return;
+                }
             }
         }
     }
 
-    pub(super) fn base_answer(&mut self, id: Id, worker: WorkerIx, answer: Answer) {
-        let Some(queue) = self.queues.get_mut(id) else { return };
-        let Phase::Base(base) = &mut queue.phase else { return };
-        let Some((_, state)) = base.asked.iter_mut().find(|(asked, _)| *asked == worker) else { return };
+    pub(super) fn answered(
+        &mut self,
+        worker: WorkerIx,
+        answer: Answer,
+        reach: &Reach,
+        counts: &mut Counts,
+    ) -> Step {
+        let (own, mut step) = (self.stamp.promise, Step::default());
+        let deposed = |by| Step { saw: Some(by), ..Outcome::Deposed(own).into() };
         match answer {
             // Repair gave this replica a version from a higher term that it never promised. This
             // owner is deposed, and its put's clock would wrongly cover that version.
             Answer::Reply(ReplicaReply::Version(held) | ReplicaReply::Flawed(_, held))
-                if held.ballot.promise() > base.promise =>
+                if held.ballot.promise() > own =>
             {
-                self.deposed_in_base(id, held.ballot.promise());
+                return deposed(held.ballot.promise());
             }
-            Answer::Reply(ReplicaReply::Version(held)) => {
-                *state = Asked::Answered;
-                base.add(worker, None, *held);
-                self.judge_base(id);
-            }
-            Answer::Reply(ReplicaReply::Flawed(flaw, held)) => {
-                *state = Asked::Answered;
-                base.add(worker, Some(flaw), *held);
-                self.judge_base(id);
-            }
-            Answer::Reply(ReplicaReply::Refused(Refusal::Promise { promised })) => {
-                self.deposed_in_base(id, promised);
-            }
+            Answer::Reply(ReplicaReply::Refused(Refusal::Promise { promised })) => return deposed(promised),
+            Answer::Reply(ReplicaReply::Version(held)) => self.add(worker, None, *held),
+            Answer::Reply(ReplicaReply::Flawed(flaw, held)) => self.add(worker, Some(flaw), *held),
             Answer::Reply(_) | Answer::Lost => {
-                *state = Asked::Failed;
-                self.out.counts.hedged_failed += 1;
-                // Ask another replica now. The timer retries the failed one.
-                self.ask_base_more(id);
-                self.judge_base(id);
+                self.mark(worker, true);
+                counts.hedged_failed += 1;
+                // Another replica is asked at once. The timer retries the failed one.
+                self.ask_more(reach, &mut step.send);
             }
         }
+        let is_current = reach.partition.open() == Some(self.stamp);
+        step.outcome =
+            self.judge(reach, &mut step.send).map(|end| if is_current { end } else { Outcome::CutOff });
+        step
+    }
+
+    fn add(&mut self, worker: WorkerIx, flaw: Option<Flaw>, held: ReplicaVersion) {
+        self.votes.push(held.vote(worker, flaw));
+        self.answers.push((worker, held));
     }
 
     /// Ends the base read if the replicas that can vouch for the key form a quorum, or if all have answered.
     /// Asks another replica if a damaged or unconfirmed copy makes that necessary.
-    fn judge_base(&mut self, id: Id) {
-        let Some(queue) = self.queues.get_mut(id) else { return };
-        let (Phase::Base(base), Some(partition)) =
-            (&mut queue.phase, &self.partitions[queue.partition.index()])
-        else {
-            return;
-        };
-        let is_complete = base.votes.len() == partition.group.everyone().len();
-        let Tally { voters, sources } = Tally::of(&base.votes, is_complete);
-        if partition.group.is_quorum(|worker| voters.contains(&worker)) {
+    fn judge(&mut self, reach: &Reach, send: &mut Replicas) -> Option<Outcome> {
+        let everyone = reach.group().everyone();
+        let is_complete = self.votes.len() == everyone.len();
+        let Tally { voters, sources } = Tally::of(&self.votes, is_complete);
+        if reach.group().is_quorum(|worker| voters.contains(&worker)) {
             // Another replica may have that version with other bytes.
-            let may_answer = |worker: WorkerIx| match base.asked.iter().find(|(asked, _)| *asked == worker) {
-                Some((_, state)) => *state == Asked::Pending,
-                None => self.available[usize::from(worker)],
+            let may_answer = |worker| match self.has_failed(worker) {
+                Some(has_failed) => !has_failed && !self.has_voted(worker),
+                None => reach.workers.is_available(worker),
             };
-            if is_unconfirmed(&base.votes) && partition.group.everyone().into_iter().any(may_answer) {
-                return self.ask_base_more(id);
+            if !is_unconfirmed(&self.votes) || !everyone.into_iter().any(may_answer) {
+                self.answers.retain(|(worker, _)| sources.contains(worker));
+                self.answers.sort_by_key(|(_, held)| std::cmp::Reverse(held.ballot));
+                return Some(Outcome::Done);
             }
-            base.answers.retain(|(worker, _)| sources.contains(worker));
-            self.base_done(id);
         } else if is_complete {
-            self.base_damaged(id);
-        } else if sources.len() < base.votes.len() {
-            self.ask_base_more(id);
+            return Some(Outcome::Damaged);
+        } else if sources.len() == self.votes.len() {
+            return None;
         }
+        self.ask_more(reach, send);
+        None
     }
 
-    pub(super) fn deposed_in_base(&mut self, id: Id, promised: Promise) {
-        let Some(base) = self.take_base(id) else { return };
-        let Some(partition) = self.queues.get(id).map(|queue| queue.partition) else { return };
-        if let Some(p) = self.partition_mut(partition) {
-            p.saw(promised);
-        }
-        self.retake(partition, base.promise);
-        self.resume(id, base.batch);
-    }
-
-    /// Whether the partition still has the promise and the generation under which this base read began.
-    pub(super) fn is_current(&self, partition: PartitionId, base: &Base) -> bool {
-        let now = self.partition(partition).map(|p| (p.open_promise(), p.generation()));
-        now == Some((Some(base.promise), base.generation))
-    }
-
-    pub(super) fn take_base(&mut self, id: Id) -> Option<Base> {
-        let queue = self.queues.get_mut(id)?;
-        match std::mem::replace(&mut queue.phase, Phase::Idle) {
-            Phase::Base(base) => Some(*base),
-            other => {
-                queue.phase = other;
-                None
-            }
-        }
-    }
-
-    pub(super) fn base_timer(&mut self, id: Id) {
-        let Some(queue) = self.queues.get_mut(id) else { return };
-        let partition = queue.partition;
-        let Phase::Base(base) = &mut queue.phase else { return };
-        let attempts = base.attempts;
-        base.attempts += 1;
-        let Some(Phase::Base(base)) = self.queues.get(id).map(|queue| &queue.phase) else { return };
-        let cut_off = !self.is_current(partition, base);
+    /// Gives the read up, or asks all replicas whose answers are not on their way.
+    pub(super) fn timed_out(&mut self, reach: &Reach, counts: &mut Counts) -> Step {
+        self.attempts += 1;
+        let mut send = reach.group().everyone();
         // Only replicas that are out of reach could make up for those that abstain.
-        let has_voted = |worker| base.votes.iter().any(|vote| vote.worker == worker);
-        let is_stuck = self.is_quorum(partition, has_voted)
-            && self
-                .replicas(partition)
-                .into_iter()
-                .all(|worker| has_voted(worker) || !self.was_available(worker))
-            && !is_unconfirmed(&base.votes);
-        if is_stuck || self.is_late(partition, base.batch.deadline()) {
-            let Some(base) = self.take_base(id) else { return };
-            let error =
-                base.batch.failure(if is_stuck { OpError::Abstained } else { self.no_quorum(partition) });
-            self.fail_batch(id, base.batch, error);
-            self.advance(id);
-        } else if cut_off {
+        let is_away = |worker| !reach.workers.was_available(worker, reach.clock.now(), reach.tuning);
+        if reach.group().is_quorum(|worker| self.has_voted(worker))
+            && send.iter().all(|worker| self.has_voted(*worker) || is_away(*worker))
+            && !is_unconfirmed(&self.votes)
+        {
+            return Outcome::Failed(OpError::Abstained).into();
+        } else if reach.is_late(self.batch.deadline()) {
+            return Outcome::Failed(reach.no_quorum()).into();
+        } else if reach.partition.open() != Some(self.stamp) {
             // The partition is taken over again, or flushed; the base is read again after that.
-            let Some(base) = self.take_base(id) else { return };
-            self.resume(id, base.batch);
-        } else {
-            if attempts == 0 {
-                self.out.counts.hedged_slow += 1;
-            }
-            let open = self.base_open(id, |state| state.is_none_or(|state| state == Asked::Failed));
-            self.send_base(id, &open.map(|(_, open)| open).unwrap_or_default());
-            self.set_queue_timer(id, self.resend_delay(attempts + 1));
+            return Outcome::CutOff.into();
         }
+        counts.hedged_slow += u64::from(self.attempts == 1);
+        send.retain(|worker| self.has_failed(*worker) != Some(false) && reach.workers.is_available(*worker));
+        send.iter().for_each(|worker| self.mark(*worker, false));
+        Step { send, timer: Some(reach.tuning.resend_delay(self.attempts)), ..Step::default() }
     }
 
-    /// Goes on with a batch whose base has been read. If the batch has sent a put before, the base decides
-    /// whether that put is completed, applied afresh, or reported as uncertain.
-    pub(super) fn base_done(&mut self, id: Id) {
-        let Some(mut base) = self.take_base(id) else { return };
-        let Some(partition) = self.queues.get(id).map(|queue| queue.partition) else { return };
-        if !self.is_current(partition, &base) {
-            return self.resume(id, base.batch);
-        }
-        base.answers.sort_by_key(|(_, held)| std::cmp::Reverse(held.ballot));
-        let Some((holder, highest)) = base.answers.first().cloned() else { return };
-        let holders = base.answers.iter().filter(|(_, held)| held.ballot == highest.ballot);
+    /// The key and its highest row, once the read is done. Also returns the row's holders if they are a quorum, so
+    /// that it is chosen.
+    pub(super) fn found(&self, group: &Group) -> Option<(&Key, Option<&Row>, Option<Replicas>)> {
+        let (op, (_, highest)) = (self.batch.ops().first()?, self.answers.first()?);
+        let holders = self.answers.iter().filter(|(_, held)| held.ballot == highest.ballot);
         let holders: Replicas = holders.map(|(worker, _)| *worker).collect();
-        let chosen = self.is_quorum(partition, |w| holders.contains(&w));
-        Branch::MinorityBase.reached_if(!chosen);
-        // The take-over saw all chosen versions, but may have missed this minority version.
-        if let Some(p) = self.partition_mut(partition).filter(|_| !chosen) {
-            let rows = base.answers.iter().filter_map(|(_, held)| held.row.as_ref());
-            rows.for_each(|row| p.context.join(&row.clock));
-        }
-        // An owner takes a new term after an uncertain put, so in this term a replica is merely behind.
-        if !chosen && highest.ballot.promise() != base.promise {
-            self.out.in_doubt_bases.extend(self.queues.get(id).map(|queue| queue.key.clone()));
-        }
-        self.check_clocks(base.promise.epoch, &base.answers);
-        // The next transaction need not read it again. Get-for-write has made the holders promise.
-        if let Some(queue) = self.queues.get(id).filter(|queue| chosen && self.pins.contains_key(&queue.key))
-        {
-            self.cache.keep(&queue.key, base.generation, highest.row.as_ref(), holders);
-        }
-        // Only transactions take their bases from the Bloom filter, so other writes to a deleted key ask for no rebuild.
-        if let Some(op) = base.batch.ops.first()
-            && (highest.row.is_none() || self.pins.contains_key(&op.key))
-        {
-            self.note_read(partition, &op.key, highest.row.as_ref());
-        }
-        let mut batch = base.batch;
-        let sent = || batch.sent.iter().chain(&batch.abandoned);
-        if batch.sent.contains(&highest.ballot) {
-            // The put did arrive somewhere and nothing came after it: make it chosen, and
-            // acknowledge.
-            let Some(row) = highest.row else {
-                self.fail_batch(id, batch, OpError::Uncertain);
-                return self.advance(id);
-            };
-            Branch::PutFound.reached();
-            return self.put_again(id, batch, row);
-        }
-        // If no row is found, the put may have been applied, deleted and collected.
-        let collected = base.answers.iter().map(|(_, held)| held.gc_threshold).max().unwrap_or_default();
-        let again = mutants::on(Mutant::RetryOverCollected);
-        if !again && sent().any(|ballot| collected >= *ballot) {
-            Branch::PutBelowGcThreshold.reached();
-            return self.judge_uncertain(id, batch);
-        }
-        let again = mutants::on(Mutant::RetryUncertain);
-        if !again && sent().next().is_some() && sent().any(|ballot| highest.ballot >= *ballot) {
-            Branch::PutOverwritten.reached();
-            return self.judge_uncertain(id, batch);
-        }
-        // The base is below every ballot that was sent. A quorum has promised a higher term, so those puts
-        // can never be chosen as they are.
-        let unsent = std::mem::take(&mut batch.sent);
-        batch.abandoned.extend(unsent);
-        self.apply(id, batch, highest.row, Origin::Replicas { chosen, ballot: highest.ballot, holder });
+        Some((&op.key, highest.row.as_ref(), group.is_quorum(|w| holders.contains(&w)).then_some(holders)))
     }
 
-    /// Handles a batch whose puts have an unknown outcome. Operations whose changes were sent fail
-    /// as uncertain. Reads and no-ops start over, since a write-back has no effect of its own.
-    fn judge_uncertain(&mut self, id: Id, mut batch: Batch) {
-        let uncertain = batch.ops.extract_if(.., |op| op.sent).collect();
-        let fresh = std::mem::replace(&mut batch.ops, uncertain);
-        if !batch.ops.is_empty() {
-            self.fail_batch(id, batch, OpError::Uncertain);
+    /// Checks that the ballots and vector clocks in the replicas' answers do not contradict each other
+    /// (`docs/protocol/writes.md#vector-clocks`). Where they do, the worker with the lower version is sent the
+    /// higher one as it is, and keeps both for people to look at.
+    pub(super) fn clock_conflicts(&self) -> impl Iterator<Item = (WorkerIx, ReplicaRequest)> {
+        let rows = || self.answers.iter().filter_map(|(worker, held)| Some((*worker, held.row.as_ref()?)));
+        let pairs =
+            rows().flat_map(move |(_, higher)| rows().map(move |(worker, lower)| (worker, lower, higher)));
+        let wrong =
+            pairs.filter(|(_, lower, higher)| lower.ballot < higher.ballot && lower.contradicts(higher));
+        let epoch = self.stamp.promise.epoch;
+        wrong.map(move |(worker, _, row)| {
+            (worker, ReplicaRequest::Replicate { row: row.clone(), chosen: false, epoch })
+        })
+    }
+
+    /// Gives the batch the base that was [found](Self::found), and returns its next step.
+    pub(super) fn conclude(
+        mut self,
+        chosen: bool,
+        ownership: &mut Ownership,
+        out: &mut Outbox,
+    ) -> (Batch, Next) {
+        Branch::MinorityBase.reached_if(!chosen);
+        if !chosen {
+            // The take-over saw all chosen versions, but may have missed this minority version.
+            self.answers
+                .iter()
+                .filter_map(|(_, held)| held.row.as_ref())
+                .for_each(|row| ownership.met(&row.clock));
         }
-        if let Some(queue) = self.queues.get_mut(id) {
-            fresh.into_iter().rev().for_each(|op| queue.waiting.push_front(op));
+        let collected = self.answers.iter().map(|(_, held)| held.gc_threshold).max().unwrap_or_default();
+        let (holder, ReplicaVersion { ballot, row, .. }) = self.answers.swap_remove(0);
+        // An owner takes a new term after an uncertain put, so in this term a replica is merely behind.
+        if !chosen && ballot.promise() != self.stamp.promise {
+            out.in_doubt_bases.extend(self.batch.ops().first().map(|op| op.key.clone()));
         }
-        self.advance(id);
+        let next = self.batch.judge_puts(ballot, row, collected, Origin::Replicas { chosen, ballot, holder });
+        (self.batch, next)
+    }
+
+    /// Ends a read that all replicas have answered, of which too few can vouch for the key.
+    ///
+    /// A client's key is shown as a quarantined value, so that it can be deleted, and the log trimmed. The
+    /// stored copies stay as they are unless somebody writes.
+    pub(super) fn quarantine(
+        mut self,
+        key: &Key,
+        pager: &Pager,
+        sequence: &mut Sequence,
+        out: &mut Outbox,
+    ) -> (Batch, Next) {
+        // A key in a hole may not exist at all.
+        let has_row = |vote: &Vote| vote.flaw.map_or(vote.unchecked.is_some(), |flaw| flaw != Flaw::Hole);
+        let is_clients = self.votes.iter().any(has_row) && !key.database().is_hidden();
+        if is_clients {
+            pager.suspect(key);
+        }
+        if !self.batch.refuse_damaged(is_clients, out) {
+            return (self.batch, Next::Fail(OpError::Damaged));
+        }
+        let row = sequence.provisional_row(key.clone(), Content::unreadable());
+        let origin = Origin::Replicas { chosen: true, ballot: row.ballot, holder: self.votes[0].worker };
+        (self.batch, Next::Apply(Some(row), origin))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::parts::{Parts, get, group, key, ms, row, version};
+
+    fn begin(parts: &Parts) -> Box<Base> {
+        let (base, step) = Base::begin(Batch::new(vec![get()]), parts.stamp(), &parts.reach());
+        assert_eq!(step.send.as_slice(), [0, 1], "the straggler is spared");
+        base
+    }
+
+    fn answer(base: &mut Base, parts: &Parts, worker: WorkerIx, answer: Answer) -> Step {
+        base.answered(worker, answer, &parts.reach(), &mut Counts::default())
+    }
+
+    #[test]
+    fn another_replica_stands_in_for_a_failed_one_and_the_highest_version_is_the_base() {
+        let parts = Parts::owned();
+        let mut base = begin(&parts);
+        assert_eq!(answer(&mut base, &parts, 0, Answer::Lost).send.as_slice(), [2]);
+        assert_eq!(answer(&mut base, &parts, 1, version(3)), Step::default());
+        assert_eq!(base.timed_out(&parts.reach(), &mut Counts::default()).send.as_slice(), [0]);
+        assert_eq!(answer(&mut base, &parts, 2, version(4)), Outcome::Done.into());
+        assert_eq!(base.found(&group()), Some((&key("k"), Some(&row(4)), None)));
+    }
+
+    #[test]
+    fn answers_are_void_once_the_partition_takes_no_puts() {
+        let mut parts = Parts::owned();
+        let mut base = begin(&parts);
+        answer(&mut base, &parts, 0, version(3));
+        parts.partition_mut().hold(ms(10));
+        assert_eq!(answer(&mut base, &parts, 1, version(3)), Outcome::CutOff.into());
     }
 }

@@ -11,26 +11,31 @@
 //! `docs/protocol/reads.md#from-the-owners-cache` says what may be cached and when it becomes void.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tercet_common::cache::{Cache, Footprint, allocated};
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::{Content, DataType, Database, Key, PartitionId, Promise, Row, UnixMillis, WorkerId};
+use tercet_common::{Content, DataType, Database, Key, PartitionId, Promise, Row, WorkerId};
 
-use super::arena::Id;
-use super::key_queue::{Item, LastPut, Queued};
-use super::{Core, Replicas, WorkerIx};
-use crate::op::{Found, ReadLevel, ReadOp};
+use crate::collection_cache::CollectionCache;
+use crate::expired::ExpiryClock;
+use crate::op::Found;
+use crate::partition::{Partition, Stamp};
+use crate::put::Stored;
+use crate::read::ReadRequest;
+use crate::read_index::Reports;
+use crate::{Outbox, Replicas, Tuning, WorkerIx};
 
-/// Caches up to this size are freed within a few milliseconds.
-const LARGE_CACHES_BYTES: usize = 8 << 20;
 /// The allocation in which the clones of a key count their references.
 const KEY_COUNTER_BYTES: usize = 32;
 
+/// The last chosen versions of keys, as far as the owner knows them.
+///
+/// Invariant: a version is given out only in the generation in which it was kept, and a key's new version always
+/// displaces the old one, even if it does not fit itself.
 pub(super) struct OwnerCache {
     keys: Cache<Key, Cached>,
-    /// Reads whose keys have not been looked up yet.
-    arrived: Vec<Arrived>,
+    /// Reads whose keys have not been looked up yet. Lookups are batched so that their CPU cache misses overlap.
+    arrived: Vec<ReadRequest>,
 }
 
 /// A key's last chosen version. Valid while the partition's generation is unchanged.
@@ -50,22 +55,75 @@ impl Footprint for Cached {
     }
 }
 
-/// A read that has not been looked up yet. Lookups are batched so that their CPU cache misses
-/// overlap.
-struct Arrived {
-    op: ReadOp,
-    since: Duration,
-    deadline: Duration,
-}
-
 /// A read whose answer is known and has to be proven.
 pub(super) struct CachedRead {
-    op: ReadOp,
-    pub(super) partition: PartitionId,
-    since: Duration,
-    deadline: Duration,
-    pub(super) promise: Promise,
+    request: ReadRequest,
+    promise: Promise,
     cached: Cached,
+}
+
+impl CachedRead {
+    /// Makes a read that is answered by a row which the owner has put under this stamp.
+    pub(super) fn new(request: ReadRequest, stamp: Stamp, row: Arc<Row>, holders: Replicas) -> Self {
+        let cached = Cached { generation: stamp.generation, row: Some(row), holders, footprint: 0 };
+        Self { request, promise: stamp.promise, cached }
+    }
+
+    /// The read's partition, and the promise under which it has to be proven owned.
+    pub(super) fn claim(&self) -> (PartitionId, Promise) {
+        (self.request.op.key.partition(), self.promise)
+    }
+
+    pub(super) fn into_request(self) -> ReadRequest {
+        self.request
+    }
+
+    /// Whether the read may ask for a lease. Frontends poll the users and the functions, which would keep an idle
+    /// cluster's lease alive.
+    pub(super) fn may_lease(&self) -> bool {
+        ![Database::SHARED, Database::SCRIPTS].contains(&self.request.op.key.database())
+    }
+
+    pub(super) fn any_holder(&self) -> Option<WorkerIx> {
+        self.cached.holders.first().copied()
+    }
+
+    /// A replica that holds the version and has helped to prove that it was the last when the read came.
+    pub(super) fn proven_by(
+        &self,
+        partition: &Partition,
+        reports: &Reports,
+        answered: &[WorkerIx],
+        clock: ExpiryClock,
+    ) -> Option<WorkerIx> {
+        let (claim, group) = (self.claim(), &partition.group);
+        if partition.generation() != self.cached.generation
+            || self.cached.has_expired(clock)
+            || !reports.prove(claim, group, answered)
+        {
+            return None;
+        }
+        let stands = |w: &WorkerIx| answered.contains(w) && reports.stands(*w, claim);
+        group.replicas.iter().copied().find(|w| self.cached.holders.contains(w) && stands(w))
+    }
+
+    pub(super) fn answer(
+        self,
+        source: WorkerId,
+        clock: ExpiryClock,
+        opened: &mut CollectionCache,
+        out: &mut Outbox,
+    ) {
+        out.counts.cached += 1;
+        let live = self.cached.row.filter(|row| row.content.is_live(clock.time_for(&row.key)));
+        self.request.complete(Ok(live.map(|row| Found { row, source })), opened, out);
+    }
+}
+
+impl Cached {
+    fn has_expired(&self, clock: ExpiryClock) -> bool {
+        self.row.as_deref().is_some_and(|row| clock.has_expired(row))
+    }
 }
 
 impl OwnerCache {
@@ -76,6 +134,30 @@ impl OwnerCache {
     /// Reads that wait for their lookup.
     pub(super) fn reads(&self) -> usize {
         self.arrived.len()
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.keys.bytes()
+    }
+
+    pub(super) fn resize(&mut self, bytes_max: usize) {
+        self.keys.resize(bytes_max);
+    }
+
+    /// Drops the reads that wait, and returns the entries for the caller to drop.
+    pub(super) fn into_entries(self) -> impl Send {
+        self.keys
+    }
+
+    /// Queues a read for the next batch of lookups.
+    pub(super) fn defer(&mut self, request: ReadRequest) {
+        self.arrived.push(request);
+    }
+
+    /// Takes the reads that wait for their lookup, and prefetches their entries.
+    pub(super) fn take_deferred(&mut self) -> Vec<ReadRequest> {
+        self.warm(self.arrived.iter().map(|read| &read.op.key));
+        std::mem::take(&mut self.arrived)
     }
 
     /// Prefetches the cache entries of these keys into the processor's cache, which is faster than waiting for them one
@@ -89,6 +171,31 @@ impl OwnerCache {
         self.keys.get(key).filter(|held| current(held) || mutants::on(Mutant::MemoryOverGenerations))
     }
 
+    /// The last chosen version of a key that is not being put, if it is cached. `Some(None)`: there is none.
+    pub(super) fn version(&mut self, key: &Key, generation: u64) -> Option<Option<Arc<Row>>> {
+        self.get(key, generation).map(|cached| cached.row.clone())
+    }
+
+    /// Finds the answer for a read of a key that is not in use, or returns the read on a miss. `is_absent` asks the
+    /// Bloom filter.
+    pub(super) fn look_up(
+        &mut self,
+        request: ReadRequest,
+        partition: &Partition,
+        clock: ExpiryClock,
+        is_absent: impl FnOnce(&Key) -> bool,
+    ) -> Result<CachedRead, ReadRequest> {
+        let (Some(Stamp { promise, generation }), key) = (partition.open(), &request.op.key) else {
+            return Err(request);
+        };
+        let absent = || Cached { generation, row: None, holders: partition.group.everyone(), footprint: 0 };
+        match self.get(key, generation).cloned().or_else(|| is_absent(key).then(absent)) {
+            // An expired key needs its tombstone first.
+            Some(cached) if !cached.has_expired(clock) => Ok(CachedRead { request, promise, cached }),
+            _ => Err(request),
+        }
+    }
+
     pub(super) fn keep(&mut self, key: &Key, generation: u64, row: Option<&Row>, holders: Replicas) {
         // The transaction log is read only by the next frontend.
         if key.database() == Database::TRANSACTIONS {
@@ -98,7 +205,7 @@ impl OwnerCache {
         let key_alone = || allocated(key.as_bytes().len()) + KEY_COUNTER_BYTES;
         let footprint = size_of::<Cached>() + row.map_or_else(key_alone, Footprint::footprint);
         // Pages have a cache of their own.
-        if !self.keys.keeps(footprint) || key.database() == tercet_common::Database::PAGES {
+        if !self.keys.keeps(footprint) || key.database() == Database::PAGES {
             return self.forget(key);
         }
         // Copy it, so that the cache does not keep a large message buffer alive.
@@ -107,196 +214,38 @@ impl OwnerCache {
         self.keys.insert(key, Cached { generation, row, holders, footprint });
     }
 
-    /// Whether the cached version of a key has an expiry that is not over. It is only a hint, since it ignores generations.
-    pub(super) fn has_pending_expiry(&self, key: &Key, now: UnixMillis) -> bool {
-        let expiry = self.keys.peek(key).and_then(|cached| cached.row.as_ref()?.content.expires_at());
-        expiry.is_some_and(|at| !at.is_over(now))
+    /// Whether a row gives its key an expiry, rather than renewing a cached one that is not over. It is only a hint,
+    /// since it ignores generations.
+    pub(super) fn is_new_expiry(&self, row: &Row, clock: ExpiryClock) -> bool {
+        let cached = || self.keys.peek(&row.key).and_then(|cached| cached.row.as_ref()?.content.expires_at());
+        row.content.expires_at().is_some() && cached().is_none_or(|at| at.is_over(clock.for_clients()))
+    }
+
+    /// Keeps an acknowledged put, with the bytes of its body if the cache takes those.
+    pub(super) fn keep_put(&mut self, put: &Stored, generation: u64, tuning: &Tuning) {
+        let row = put.whole.as_ref().filter(|whole| self.takes_whole(whole, tuning)).unwrap_or(&put.row);
+        self.keep(&row.key, generation, Some(row), Replicas::from_slice(&put.holders));
     }
 
     pub(super) fn forget(&mut self, key: &Key) {
         self.keys.remove(key);
     }
-}
-
-impl Core {
-    /// The bytes that the owner cache holds.
-    pub fn cache_bytes(&self) -> usize {
-        self.cache.keys.bytes()
-    }
 
     /// Whether the cache takes this row, which has the bytes of its body, in place of the stored one. It takes the
     /// strings that would fit into their rows, so that their way through the transaction log does not slow their reads.
-    pub(super) fn is_cached_whole(&self, row: &Row) -> bool {
+    fn takes_whole(&self, row: &Row, tuning: &Tuning) -> bool {
         row.content.data_type() == Some(DataType::String)
-            && row.content.data_len() <= self.tuning.inline_bytes_max
+            && row.content.data_len() <= tuning.inline_bytes_max
             && row.key.database() != Database::LOG_PARTS
-            && self.cache.keys.keeps(size_of::<Cached>() + row.footprint())
+            && self.keys.keeps(size_of::<Cached>() + row.footprint())
     }
 
-    /// Offers the cache a row into which a read has fetched the bytes of its body.
-    pub fn keep_fetched(&mut self, row: &Row) {
+    /// Offers the cache a row into which the bytes of its body have been fetched.
+    pub(super) fn keep_fetched(&mut self, row: &Row, tuning: &Tuning) {
         let is_same = |cached: &&Cached| cached.row.as_ref().is_some_and(|held| held.ballot == row.ballot);
-        let cached = self.cache.keys.peek(&row.key).filter(is_same).filter(|_| self.is_cached_whole(row));
+        let cached = self.keys.peek(&row.key).filter(is_same).filter(|_| self.takes_whole(row, tuning));
         if let Some(Cached { generation, holders, .. }) = cached.cloned() {
-            self.cache.keep(&row.key, generation, Some(row), holders);
-        }
-    }
-
-    pub fn resize_cache(&mut self, bytes_max: usize) {
-        self.cache.keys.resize(bytes_max);
-    }
-
-    /// Drops the core. If its caches are large, this returns them, for the caller to drop on another thread: freeing
-    /// millions of entries takes seconds.
-    pub fn into_large_caches(self) -> Option<Box<dyn Send>> {
-        let is_large = self.cache_bytes() + self.opened_bytes() > LARGE_CACHES_BYTES;
-        if is_large { Some(Box::new((self.cache.keys, self.opened))) } else { None }
-    }
-
-    /// Queues a read for the next batch of cache lookups, or returns it if it cannot use the cache.
-    /// With leases it is looked up at once, since it may need no round.
-    pub(super) fn defer(&mut self, op: ReadOp, deadline: Duration) -> Option<ReadOp> {
-        if op.level != ReadLevel::Quorum || self.is_in_use(&op.key) {
-            return Some(op);
-        }
-        if self.lease.is_some() {
-            return self.try_cache(op, self.now, deadline);
-        }
-        self.cache.arrived.push(Arrived { op, since: self.now, deadline });
-        self.out.read_index_due = true;
-        None
-    }
-
-    /// Looks up the queued reads. Misses go to the replicas.
-    pub fn look_up(&mut self) {
-        let arrived = std::mem::take(&mut self.cache.arrived);
-        self.cache.warm(arrived.iter().map(|read| &read.op.key));
-        for Arrived { op, since, deadline } in arrived {
-            if let Some(op) = self.try_cache(op, since, deadline) {
-                self.ask_replicas(op, since, deadline);
-            }
-        }
-    }
-
-    /// Takes a cache hit on, or returns the read on a miss.
-    fn try_cache(&mut self, op: ReadOp, since: Duration, deadline: Duration) -> Option<ReadOp> {
-        let partition = op.key.partition();
-        if self.is_in_use(&op.key) {
-            return Some(op);
-        }
-        let open = self.partition(partition).and_then(|p| Some((p.open_promise()?, p.generation())));
-        let Some((promise, generation)) = open else { return Some(op) };
-        let Some(cached) = self.known(partition, &op.key, generation) else { return Some(op) };
-        let read = CachedRead { op, partition, since, deadline, promise, cached };
-        if self.is_expired(&read) {
-            // An expired key needs its tombstone first.
-            return Some(read.op);
-        }
-        self.await_read_index(read);
-        None
-    }
-
-    fn await_read_index(&mut self, read: CachedRead) {
-        if mutants::on(Mutant::GetFromOwnerMemory) {
-            return self.answer_cached(read, self.name(0));
-        }
-        // Frontends poll the users and the functions, which would keep an idle cluster's lease alive.
-        if ![Database::SHARED, Database::SCRIPTS].contains(&read.op.key.database())
-            && self.read_under_lease(read.partition)
-            && let Some(&holder) = read.cached.holders.first()
-        {
-            return self.answer_cached(read, self.name(holder));
-        }
-        self.read_index.add_read(read);
-        // Without leases, the caller is beginning a round or has asked for one.
-        self.out.read_index_due |= self.lease.is_some();
-    }
-
-    /// Serves a key queue from its last put, if only reads wait in it.
-    pub(super) fn read_last_put(&mut self, id: Id) {
-        let last_put = self.queues.get(id).and_then(|queue| queue.last_put.as_ref());
-        let has_expired = last_put.is_some_and(|last| self.has_expired(&last.row));
-        let Some(queue) = self.queues.get_mut(id).filter(|queue| !queue.waiting.is_empty()) else { return };
-        let partition = queue.partition;
-        let (Some(last), Some(Some(owned))) = (&queue.last_put, self.partitions.get(partition.index()))
-        else {
-            return;
-        };
-        let Some(promise) = owned.open_promise() else { return };
-        let is_read = |queued: &Queued| matches!(&queued.item, Item::Confirm { op, .. } if op.level == ReadLevel::Quorum);
-        if last.generation != owned.generation() || has_expired || !queue.waiting.iter().all(is_read) {
-            return;
-        }
-        let Some(LastPut { generation, row, holders }) = queue.last_put.take() else { return };
-        let cached = Cached { generation, row: Some(Arc::new(row)), holders, footprint: 0 };
-        for Queued { item, since, deadline, .. } in std::mem::take(&mut queue.waiting) {
-            let Item::Confirm { op, .. } = item else { continue };
-            let read = CachedRead { op, partition, since, deadline, promise, cached: cached.clone() };
-            self.await_read_index(read);
-        }
-        self.out.read_index_due = true;
-    }
-
-    /// Looks up a key in the owner cache and the Bloom filter.
-    fn known(&mut self, id: PartitionId, key: &Key, generation: u64) -> Option<Cached> {
-        if let Some(cached) = self.cache.get(key, generation) {
-            return Some(cached.clone());
-        }
-        self.is_absent(id, key).then(|| Cached {
-            generation,
-            row: None,
-            holders: self.replicas(id),
-            footprint: 0,
-        })
-    }
-
-    /// The last chosen version of a key that is not being put, if the owner knows it. `Some(None)`:
-    /// there is none.
-    pub(super) fn cached(&mut self, key: &Key) -> Option<Option<Arc<Row>>> {
-        let id = key.partition();
-        match self.cache.get(key, self.partition(id)?.generation()) {
-            Some(cached) => Some(cached.row.clone()),
-            None => self.is_absent(id, key).then_some(None),
-        }
-    }
-
-    fn is_expired(&self, read: &CachedRead) -> bool {
-        read.cached.row.as_deref().is_some_and(|row| self.has_expired(row))
-    }
-
-    pub(super) fn answer_cached(&mut self, read: CachedRead, source: WorkerId) {
-        self.out.counts.cached += 1;
-        let wall = self.wall_of(&read.op.key);
-        let live = read.cached.row.filter(|row| row.content.is_live(wall));
-        let found = live.map(|row| Found { row, source });
-        self.complete_read(read.op, read.since, Ok(found));
-    }
-
-    /// A replica that holds the version and has helped to prove that it was the last when the read
-    /// came.
-    pub(super) fn proven_by(&self, read: &CachedRead, answered: &[WorkerIx]) -> Option<WorkerId> {
-        let partition = self.partition(read.partition)?;
-        if partition.generation() != read.cached.generation
-            || self.is_expired(read)
-            || !self.is_proven(read.partition, read.promise, answered)
-        {
-            return None;
-        }
-        let stands =
-            |w: WorkerIx| answered.contains(&w) && self.read_index.stands(w, read.partition, read.promise);
-        let replicas = &partition.group.replicas;
-        let source = replicas.iter().find(|w| read.cached.holders.contains(w) && stands(**w))?;
-        Some(self.name(*source))
-    }
-
-    pub(super) fn reread(&mut self, reads: Vec<CachedRead>) {
-        for CachedRead { op, partition, promise, since, deadline, .. } in reads {
-            self.out.counts.unproven += 1;
-            let group = self.partition(partition).map(|p| &p.group);
-            if group.is_some_and(|group| self.read_index.is_outranked(partition, promise, group)) {
-                self.cache.forget(&op.key);
-            }
-            self.ask_replicas(op, since, deadline);
+            self.keep(&row.key, generation, Some(row), holders);
         }
     }
 }
@@ -316,6 +265,7 @@ mod tests {
     use tercet_common::{Ballot, Database, VectorClock};
 
     use super::*;
+    use crate::tests::parts::{self, Parts, read_request};
 
     #[test]
     fn that_there_is_nothing_weighs_as_much_as_the_key() {
@@ -325,6 +275,20 @@ mod tests {
             cache.keep(&key, 1, None, Replicas::new());
         }
         assert!((10..100).contains(&cache.keys.len()), "{}", cache.keys.len());
+    }
+
+    #[test]
+    fn a_read_is_served_from_the_cache_or_the_filter_only_while_its_partition_takes_puts() {
+        let (mut parts, mut cache) = (Parts::owned(), OwnerCache::new(100_000));
+        let hits = |cache: &mut OwnerCache, parts: &Parts, is_absent| {
+            let partition = parts.reach().partition;
+            cache.look_up(read_request(), partition, ExpiryClock::default(), |_| is_absent).is_ok()
+        };
+        assert_eq!([false, true].map(|is_absent| hits(&mut cache, &parts, is_absent)), [false, true]);
+        cache.keep(&parts::key("k"), parts.stamp().generation, Some(&parts::row(1)), Replicas::new());
+        assert!(hits(&mut cache, &parts, false));
+        parts.partition_mut().hold(parts::ms(10));
+        assert!(!hits(&mut cache, &parts, true));
     }
 
     #[test]

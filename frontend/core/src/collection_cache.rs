@@ -11,8 +11,6 @@ use tercet_common::pages::Pager;
 use tercet_common::value::Open;
 use tercet_common::{BodyId, Content, DataType, Key, Row};
 
-use super::Core;
-
 /// The memory of a cached collection that no footprint counts: the reference counts of its key, row and blocks, and
 /// the allocator's rounding.
 const OVERHEAD_BYTES: usize = 160;
@@ -116,16 +114,23 @@ impl CollectionCache {
         self.huge.take_if(|held| held.row.key == *key);
         self.keys.remove(key);
     }
-}
 
-impl Core {
-    /// The memory that the cached decoded collections take, in bytes, without their pages.
-    pub fn opened_bytes(&self) -> usize {
-        self.opened.keys.bytes()
+    /// Follows an acknowledged put, which comes with the decoded form of its collection if that is at hand.
+    pub(super) fn note_put(&mut self, row: &Row, open: Option<Arc<Open>>) {
+        match open {
+            Some(open) if is_collection(row) => drop(self.keep(row, open)),
+            // Only the expiry changed, so what is decoded still has this body.
+            None if row.content.body().is_some() && is_collection(row) => {}
+            _ => self.forget(&row.key),
+        }
     }
 
-    pub fn resize_opened(&mut self, bytes_max: usize) {
-        self.opened.keys.resize(bytes_max);
+    pub(super) fn bytes(&self) -> usize {
+        self.keys.bytes()
+    }
+
+    pub(super) fn resize(&mut self, bytes_max: usize) {
+        self.keys.resize(bytes_max);
     }
 }
 

@@ -5,11 +5,9 @@
 
 use std::time::Duration;
 
-use tercet_common::{PartitionId, Refusal, ReplicaReply, WorkerIx};
+use tercet_common::{Refusal, ReplicaReply};
 
-use crate::arena::Id;
-use crate::timer::Timer;
-use crate::{CallOutcome, Core, Target, Tuning};
+use crate::Tuning;
 
 /// The slowest rate at which a worker is expected to store data. A worker's timeout is extended by the time
 /// that its unanswered bytes take at this rate.
@@ -30,7 +28,7 @@ pub fn put_life(replica_timeout: Duration, slow_timeout: Duration) -> Duration {
 
 /// One worker's recent signs of life: its replies, keepalives and failures. They tell a slow worker from a
 /// failed one.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub(super) struct Signs {
     replied_at: Duration,
     /// The time of the worker's last keepalive, if it has sent one.
@@ -41,6 +39,23 @@ pub(super) struct Signs {
     /// The times of the first and the last failure in the worker's latest series of failures. A successful
     /// write ends the series.
     failing: Option<(Duration, Duration)>,
+}
+
+/// The facts about an unanswered call by which its timeout is judged.
+pub(super) struct Unanswered {
+    pub(super) sent: Duration,
+    /// The approximate bytes of all unanswered requests to the call's worker.
+    pub(super) worker_bytes: usize,
+    /// Whether the call's operation is still waiting for its quorum, and so may need the answer.
+    pub(super) is_awaited: bool,
+}
+
+/// How much longer an unanswered call may take.
+pub(super) struct Reprieve {
+    /// The time until the call is judged again, or zero if it is lost.
+    pub(super) delay: Duration,
+    /// Whether the call is waited for because its worker is alive, and needed for a quorum.
+    pub(super) is_needed: bool,
 }
 
 impl Signs {
@@ -56,6 +71,32 @@ impl Signs {
         }
     }
 
+    pub(super) fn keepalive(&mut self, now: Duration) {
+        self.alive_at = Some(now);
+    }
+
+    /// Whether the worker's requests have been failing for longer than the grace period.
+    pub(super) fn has_failed(&self, now: Duration, tuning: &Tuning) -> bool {
+        self.failing_since(now, tuning).is_some_and(|since| now >= since + tuning.quorum_grace)
+    }
+
+    /// Times a call out, unless its worker answers other calls, or is alive and needed for a quorum.
+    pub(super) fn judge(&mut self, call: Unanswered, now: Duration, tuning: &Tuning) -> Reprieve {
+        let at_work = Duration::from_millis((call.worker_bytes * 1_000 / STORED_BYTES_PER_SECOND) as u64);
+        let timeout = tuning.replica_timeout + at_work.min(AT_WORK_MAX);
+        let mut check_at = call.sent + tuning.slow_timeout.max(timeout * CALL_TIMEOUTS_MAX);
+        let is_needed = call.is_awaited && self.alive_at.is_some_and(|at| now < at + timeout);
+        if is_needed {
+            self.needed_at = now;
+            // The worker's other calls rely on `needed_at`, so it is renewed before they time out.
+            check_at = check_at.min(now + tuning.replica_timeout / 2);
+        }
+        let since = call.sent.max(self.needed_at);
+        check_at =
+            check_at.min(since.max(self.replied_at) + timeout).min(since + timeout * CALL_TIMEOUTS_MAX);
+        Reprieve { delay: check_at.saturating_sub(now), is_needed }
+    }
+
     /// Returns when the worker's present series of failures began, or `None` if it is not failing. A series
     /// ends after a gap that is longer than any pause between two retries.
     fn failing_since(&self, now: Duration, tuning: &Tuning) -> Option<Duration> {
@@ -63,73 +104,32 @@ impl Signs {
     }
 }
 
-impl Tuning {
-    /// How much later than its deadline an operation fails if its replicas are merely slow.
-    pub(super) fn overtime(&self) -> Duration {
-        self.slow_timeout.saturating_sub(self.request_timeout)
-    }
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::parts::{TUNING, ms};
 
-impl Core {
-    /// Handles a worker's keepalive: it has requests from this frontend, and is working on them.
-    pub fn keepalive(&mut self, worker: WorkerIx) {
-        if let Some(signs) = self.signs.get_mut(usize::from(worker)) {
-            signs.alive_at = Some(self.now);
-        }
+    fn delay(signs: &mut Signs, now: u64, is_awaited: bool) -> Duration {
+        signs.judge(Unanswered { sent: ms(0), worker_bytes: 0, is_awaited }, ms(now), &TUNING).delay
     }
 
-    /// Whether an operation with this deadline has to fail. While a quorum of the partition's replicas is
-    /// merely slow, the operation gets overtime beyond its deadline.
-    pub(super) fn is_late(&self, partition: PartitionId, deadline: Duration) -> bool {
-        self.now >= deadline && self.now >= deadline + self.overtime(partition)
+    #[test]
+    fn a_call_outlasts_its_timeout_only_if_its_worker_answers_others_or_is_alive_and_needed() {
+        assert_eq!(delay(&mut Signs::default(), 500, true), ms(0));
+        let mut answering = Signs::default();
+        answering.replied(&ReplicaReply::Stored, ms(400), &TUNING);
+        assert_eq!(delay(&mut answering, 500, false), ms(400));
+        let mut alive = Signs::default();
+        alive.keepalive(ms(400));
+        assert_eq!([delay(&mut alive, 500, false), delay(&mut alive, 500, true)], [ms(0), ms(250)]);
     }
 
-    /// Returns how long past their deadlines the partition's operations may wait: [`Tuning::overtime`], or
-    /// zero if the workers that have not failed form no quorum.
-    pub(super) fn overtime(&self, partition: PartitionId) -> Duration {
-        let (now, grace) = (self.now, self.tuning.quorum_grace);
-        let works = |worker: WorkerIx| {
-            let failing_since = self.signs[usize::from(worker)].failing_since(now, &self.tuning);
-            self.was_available(worker) && failing_since.is_none_or(|since| now < since + grace)
-        };
-        if self.is_quorum(partition, works) { self.tuning.overtime() } else { Duration::ZERO }
-    }
-
-    /// Times a call out, unless its worker answers other calls, or is alive and needed for a quorum.
-    pub(super) fn call_timer(&mut self, id: Id) {
-        let Some(call) = self.calls.get(id) else { return };
-        let (worker, target, sent) = (usize::from(call.worker), call.target, call.sent);
-        let at_work =
-            Duration::from_millis((self.bytes_in_flight[worker] * 1_000 / STORED_BYTES_PER_SECOND) as u64);
-        let timeout = self.tuning.replica_timeout + at_work.min(AT_WORK_MAX);
-        let mut check_at = sent + self.tuning.slow_timeout.max(timeout * CALL_TIMEOUTS_MAX);
-        if self.signs[worker].alive_at.is_some_and(|at| self.now < at + timeout) && self.is_awaited(target) {
-            self.signs[worker].needed_at = self.now;
-            // The worker's other calls rely on `needed_at`, so it is renewed before they time out.
-            check_at = check_at.min(self.now + self.tuning.replica_timeout / 2);
-            if let Target::KeyQueue(queue, _) = target {
-                self.watch_put(queue);
-            }
-        }
-        let Signs { replied_at, needed_at, .. } = self.signs[worker];
-        let since = sent.max(needed_at);
-        let check_at = check_at.min(since.max(replied_at) + timeout).min(since + timeout * CALL_TIMEOUTS_MAX);
-        if check_at > self.now {
-            self.timers.set(check_at, Timer::Call(id));
-        } else {
-            self.lose(id, CallOutcome::Timeout);
-        }
-    }
-
-    /// Whether the operation for which a call was sent is still waiting for its quorum, and so may need the
-    /// call's answer.
-    fn is_awaited(&self, target: Target) -> bool {
-        match target {
-            Target::Read(id, round) => self.reads.get(id).is_some_and(|read| read.awaits_quorum(round)),
-            Target::KeyQueue(id, round) => self.awaits(id, round),
-            Target::Prepare(id, round) => self.partition(id).is_some_and(|p| p.awaits_prepare(round)),
-            Target::Flush(id, round) => self.partition(id).is_some_and(|p| p.awaits_flush(round)),
-            Target::Filter(..) | Target::Promises { .. } | Target::Repair(_) => false,
-        }
+    #[test]
+    fn a_stored_write_ends_a_series_of_failures() {
+        let mut signs = Signs::default();
+        [0, 400].into_iter().for_each(|at| signs.replied(&ReplicaReply::Unknown, ms(at), &TUNING));
+        assert_eq!([499, 500].map(|now| signs.has_failed(ms(now), &TUNING)), [false, true]);
+        signs.replied(&ReplicaReply::Stored, ms(500), &TUNING);
+        assert!(!signs.has_failed(ms(500), &TUNING));
     }
 }

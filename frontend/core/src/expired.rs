@@ -1,23 +1,49 @@
-//! Deletes expired keys for the sweeper, and remembers the keys that have expired lately.
+//! Judges expiry, and remembers the keys that have expired lately.
 //!
 //! Time stands still for a transaction, but other commands go on deleting expired keys. With that record, a
 //! transaction can tell such a key from one that has been absent all along. The record also lets an expiry be announced
 //! once, although an operation and the collection of the expired version may both meet it.
 
 use std::hash::BuildHasher;
-use std::sync::Arc;
 
 use hashbrown::{DefaultHashBuilder, HashMap};
-use tercet_common::mutants::{self, Mutant};
-use tercet_common::{Key, Promise, Row, UnixMillis};
-
-use super::key_queue::{Batch, Item, Queued};
-use super::{Core, ReadDone};
-use crate::op::{Op, ReadLevel, ReadOp};
+use tercet_common::{Key, Row, UnixMillis};
 
 /// The number of recently expired keys in a full generation of the record. A generation takes less than two
 /// megabytes.
 const GENERATION_KEYS: usize = 50_000;
+
+/// The times by which keys expire.
+#[derive(Clone, Copy, Default)]
+pub(super) struct ExpiryClock {
+    /// The time by which clients' keys expire. It differs from `time_of_day` only while their expiry is suspended.
+    for_clients: UnixMillis,
+    time_of_day: UnixMillis,
+}
+
+impl ExpiryClock {
+    pub(super) fn at(time_of_day: UnixMillis) -> Self {
+        Self { for_clients: time_of_day, time_of_day }
+    }
+
+    pub(super) fn suspend_at(&mut self, for_clients: UnixMillis) {
+        self.for_clients = for_clients;
+    }
+
+    pub(super) fn for_clients(self) -> UnixMillis {
+        self.for_clients
+    }
+
+    /// The time by which this key expires. A follower leaves clients' keys to its source, but the hidden keys that
+    /// expire, such as cached scripts, are its own.
+    pub(super) fn time_for(self, key: &Key) -> UnixMillis {
+        if key.database().is_hidden() { self.time_of_day } else { self.for_clients }
+    }
+
+    pub(super) fn has_expired(self, row: &Row) -> bool {
+        row.content.is_expired(self.time_for(&row.key))
+    }
+}
 
 /// The party that is responsible for announcing a key's expiry, so that it is announced only once.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -31,6 +57,8 @@ enum Announcer {
 }
 
 /// A bounded record of the keys that have expired lately, kept in two generations.
+///
+/// Invariant: an expiry that a collection has announced is never assigned to anybody else.
 #[derive(Default)]
 pub(super) struct ExpiredKeys {
     /// The expiry times, by the hashes of the keys. It never has more than [`GENERATION_KEYS`].
@@ -81,72 +109,24 @@ impl ExpiredKeys {
     pub(super) fn latest(&self, key: &Key) -> Option<UnixMillis> {
         self.get(key).map(|(at, _)| at).or(self.forgotten)
     }
-}
 
-impl Core {
-    /// Reads a key that the sweeper takes for expired, which deletes the key if it is. At [`ReadLevel::Quorum`] it goes
-    /// straight to the key's queue, where any read of an expired key ends. [`ReadLevel::All`] also repairs a replica that
-    /// has an outdated version.
-    pub fn expire(&mut self, key: Key, level: ReadLevel, done: ReadDone) {
-        let op = ReadOp { key, level, whole: false, done };
-        self.out.internal_operations += 1;
-        match level {
-            ReadLevel::Quorum => {
-                self.enqueue(Queued::confirm(op, self.now, self.now + self.tuning.request_timeout))
-            }
-            ReadLevel::All => self.submit(Op::Read(op)),
+    /// Begins to collect the version of a key that has expired at this time, and returns whether it did. The listing
+    /// may be outdated, and must not replace the record of a later expiry.
+    pub(super) fn begin_collecting(&mut self, key: &Key, at: UnixMillis) -> bool {
+        let is_latest = self.get(key).is_none_or(|(noted, _)| noted <= at);
+        if is_latest {
+            self.assign(key, at, Announcer::PendingCollection);
         }
+        is_latest
     }
 
-    /// Begins collecting an expired version without a tombstone. Call it before the replicas are asked whether they
-    /// all hold the version. Returns `false` if it has not expired, or if a put or the transaction log may have a
-    /// later version.
-    pub fn begin_collecting(&mut self, row: &Row) -> bool {
-        // The listing may be outdated, and must not replace the record of a later expiry.
-        let later = self.expired.get(&row.key).map(|(noted, _)| noted);
-        let Some(at) = self.idle_expiry(row).filter(|at| later <= Some(*at)) else { return false };
-        self.expired.assign(&row.key, at, Announcer::PendingCollection);
-        true
-    }
-
-    /// Announces the expiry of a version that all replicas hold, after they have given `promise`. Returns whether they may
-    /// delete it. They may not if an operation has met the key since [`Self::begin_collecting`].
-    pub fn finish_collecting(&mut self, row: &Row, promise: Promise) -> bool {
-        let is_owned = self.promise_of(row.key.partition()) == Some(promise);
-        let Some(at) = self.idle_expiry(row).filter(|_| is_owned) else { return false };
-        match self.expired.get(&row.key).filter(|(noted, _)| *noted == at) {
-            Some((_, Announcer::PendingCollection)) => {
-                self.expired.assign(&row.key, at, Announcer::Collection);
-                self.cache.forget(&row.key);
-                // A decoded collection would keep its pages from being deleted.
-                self.opened.forget(&row.key);
-                let now = self.now;
-                if let Some(partition) = self.partition_mut(row.key.partition()) {
-                    partition.filter.key_deleted(&row.key, now);
-                }
-                self.out.counts.expired += 1;
-                self.out.side_effects.expired.push(row.key.clone());
-                true
-            }
-            // An earlier attempt has failed after this point.
-            Some((_, Announcer::Collection)) => true,
-            Some((_, Announcer::Operation)) | None => false,
-        }
-    }
-
-    /// Returns the expiry time of a version, if it has expired and its key is neither pinned nor being read or put.
-    fn idle_expiry(&self, row: &Row) -> Option<UnixMillis> {
-        let is_idle = !self.is_in_use(&row.key) || mutants::on(Mutant::ExpiredCollectedInUse);
-        row.content.expires_at().filter(|_| is_idle && self.has_expired(row))
-    }
-
-    /// The cached version of the key, if it has expired and the batch begins with a read. Its tombstone needs no base read.
-    pub(super) fn expired_in_cache(&mut self, batch: &Batch) -> Option<Row> {
-        let first = batch.ops.first().filter(|first| matches!(first.item, Item::Confirm { .. }))?;
-        if self.pins.contains_key(&first.key) {
-            return None;
-        }
-        self.cached(&first.key)?.filter(|row| self.has_expired(row)).map(Arc::unwrap_or_clone)
+    /// Ends a collection, and returns whether it has to announce the expiry. It need not if an earlier attempt has
+    /// failed after doing so. Returns `None` if an operation has met the key, so that the version must stay.
+    pub(super) fn finish_collecting(&mut self, key: &Key, at: UnixMillis) -> Option<bool> {
+        let (_, announcer) =
+            self.get(key).filter(|(noted, by)| *noted == at && *by != Announcer::Operation)?;
+        self.assign(key, at, Announcer::Collection);
+        Some(announcer == Announcer::PendingCollection)
     }
 }
 
@@ -155,6 +135,20 @@ mod tests {
     use tercet_common::Database;
 
     use super::*;
+
+    #[test]
+    fn either_an_operation_or_a_collection_announces_an_expiry() {
+        let (mut expired, at) = (ExpiredKeys::default(), UnixMillis(5));
+        let [a, b] = ["a", "b"].map(|name| Key::new(Database::ZERO, name).unwrap());
+        assert!(expired.begin_collecting(&a, at) && expired.begin_collecting(&b, at));
+        expired.note_put(&a);
+        assert_eq!(
+            [&a, &b, &b].map(|key| expired.finish_collecting(key, at)),
+            [None, Some(true), Some(false)]
+        );
+        expired.note(&b, at);
+        assert!(expired.is_announced(&b) && !expired.begin_collecting(&b, UnixMillis(4)));
+    }
 
     #[test]
     fn recent_expiries_are_exact_and_older_ones_leave_an_upper_bound() {

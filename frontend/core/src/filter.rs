@@ -18,7 +18,11 @@ use tercet_common::{Content, Database, Key, KeyHash, PartitionId, ReplicaReply, 
 
 pub use self::bloom::FilterBudget;
 use self::bloom::{Bloom, OverBudget};
-use super::{Answer, Core, Target};
+use crate::Replicas;
+use crate::calls::{Answer, Target};
+use crate::partition::Partition;
+use crate::reach::Reach;
+use crate::read_index::Reports;
 
 const STRETCH_ROWS: u32 = 1_024;
 /// The number of unanswered digest requests at which a core starts to fetch no further stretch of a filter.
@@ -37,11 +41,17 @@ const IDLE_AFTER: Duration = Duration::from_secs(60);
 
 const FIRST_HASH: KeyHash = KeyHash([0; 16]);
 
-/// State shared by the filters of one core.
+/// The Bloom filters of one core's partitions.
+///
+/// Invariant: a filter never excludes a key that has a chosen value, unless a put of that key is under way or the
+/// filter's term has ended.
 #[derive(Default)]
 pub(super) struct Filters {
     /// The memory that Bloom filters may use, or `None` if this core keeps no filters.
     budget: Option<FilterBudget>,
+    /// The filters, by partition. There are none without a budget.
+    filters: Vec<Filter>,
+    /// The number of digest requests that have not been answered.
     calls: usize,
     /// The number of the latest stretch that was requested, by which answers to earlier requests are
     /// recognized.
@@ -50,7 +60,7 @@ pub(super) struct Filters {
 
 /// The Bloom filter of one partition's keys, with the state of its build. It is valid for one term only.
 #[derive(Default)]
-pub(super) struct Filter {
+struct Filter {
     complete: Option<Bloom>,
     /// The number of key hashes that a rebuild may fetch, earned since the last build began. It affects only
     /// costs, and never an answer.
@@ -102,22 +112,6 @@ impl Filter {
         self.credit = self.credit.saturating_add(credit);
     }
 
-    /// Records that a key of the partition has been deleted, or collected after its expiry. Only reads start a
-    /// rebuild, so an idle filter is dropped when one is due. It would otherwise grow with every name ever written.
-    pub(super) fn key_deleted(&mut self, key: &Key, now: Duration) {
-        if is_filtered(key) {
-            self.earn(CREDIT_PER_DELETION);
-        }
-        if self.build.is_none() && self.wants_stretch() && now >= self.used_at + IDLE_AFTER {
-            self.complete = None;
-        }
-    }
-
-    /// Records that the partition has been flushed, which makes a rebuild due.
-    pub(super) fn flushed(&mut self) {
-        self.credit = usize::MAX;
-    }
-
     fn wants_stretch(&self) -> bool {
         match (&self.build, &self.complete) {
             (Some(build), _) => build.stretch.is_none(),
@@ -156,36 +150,41 @@ impl Filter {
     }
 }
 
-impl Core {
-    /// Turns Bloom filters on for this core's partitions. Their memory comes from `budget`.
-    pub fn keep_filters(&mut self, budget: FilterBudget) {
-        self.filters.budget = Some(budget);
+impl Filters {
+    /// Turns the filters on for this many partitions. Their memory comes from `budget`.
+    pub(super) fn enable(&mut self, budget: FilterBudget, partitions: usize) {
+        self.budget = Some(budget);
+        self.filters.resize_with(partitions, Filter::default);
     }
 
     /// Discards the partition's filter at the start of a new term. If `is_blank`, the quorum has never stored
     /// anything in the partition, so an empty filter is complete at once.
-    pub(super) fn reset_filter(&mut self, id: PartitionId, is_blank: bool) {
-        let is_kept = self.filters.budget.is_some();
-        let Some(partition) = self.partition_mut(id) else { return };
-        if partition.filter.is_kept() && mutants::on(Mutant::FilterOverTerms) {
-            return;
+    pub(super) fn reset(&mut self, id: PartitionId, is_blank: bool) {
+        let Some(filter) = self.filters.get_mut(id.index()) else { return };
+        if !filter.is_kept() || !mutants::on(Mutant::FilterOverTerms) {
+            *filter = Filter { complete: is_blank.then(Bloom::default), ..Filter::default() };
         }
-        let complete = (is_kept && is_blank).then(Bloom::default);
-        partition.filter = Filter { complete, ..Filter::default() };
     }
 
-    /// Whether the partition's Bloom filter shows that the key has no chosen version. The caller must still
-    /// rule out that this owner is deposed, or is putting the key.
-    pub(super) fn is_absent(&mut self, id: PartitionId, key: &Key) -> bool {
-        let Some(Some(partition)) = self.partitions.get_mut(id.index()) else { return false };
-        let is_absent = partition.filter.is_kept()
+    /// Whether the Bloom filter of the key's `partition` shows that the key has no chosen version. The caller must
+    /// still rule out that this owner is deposed, or is putting the key.
+    pub(super) fn is_absent(
+        &mut self,
+        key: &Key,
+        partition: &Partition,
+        reports: &Reports,
+        now: Duration,
+    ) -> bool {
+        let Some(filter) = self.filters.get_mut(key.partition().index()) else { return false };
+        let is_absent = filter.is_kept()
             && is_filtered(key)
             && partition
+                .ownership
                 .promise()
-                .is_some_and(|ours| !self.read_index.is_outranked(id, ours, &partition.group))
-            && partition.filter.excludes(key.hash());
+                .is_some_and(|ours| !reports.outrank((key.partition(), ours), &partition.group))
+            && filter.excludes(key.hash());
         if is_absent {
-            partition.filter.used_at = self.now;
+            filter.used_at = now;
         }
         is_absent
     }
@@ -193,16 +192,10 @@ impl Core {
     /// Adds a key to its partition's Bloom filter when a put of the key ends, with any outcome. Until then
     /// the key was busy, so the filter was not asked. Adding it at the put's start would miss a build that
     /// begins during the put.
-    pub(super) fn add_to_filter(&mut self, id: PartitionId, key: &Key) {
-        let (Some(Some(partition)), Some(budget)) =
-            (self.partitions.get_mut(id.index()), &self.filters.budget)
-        else {
-            return;
-        };
-        let filter = &mut partition.filter;
-        if !filter.is_kept() || !is_filtered(key) {
-            return;
-        }
+    pub(super) fn put_ended(&mut self, key: &Key) {
+        let filter =
+            self.filters.get_mut(key.partition().index()).filter(|f| f.is_kept() && is_filtered(key));
+        let (Some(filter), Some(budget)) = (filter, &self.budget) else { return };
         let hash = key.hash();
         if filter.complete.take_if(|bloom| bloom.insert(hash, budget).is_err()).is_some() {
             // Its memory is free, and a filter without the deleted keys may fit.
@@ -213,63 +206,79 @@ impl Core {
         }
     }
 
-    /// Notes the result of a read from the replicas that a Bloom filter could have saved, had it excluded the key.
-    /// If the key has no value, the filter earns credit, and its build goes on if one is due.
-    pub(super) fn note_read(&mut self, id: PartitionId, key: &Key, found: Option<&Row>) {
-        if !is_filtered(key) || found.is_some_and(|row| !matches!(row.content, Content::Tombstone)) {
-            return;
+    /// Records that a key has been deleted, or collected after its expiry. Only reads start a rebuild, so an idle
+    /// filter is dropped when one is due. It would otherwise grow with every name ever written.
+    pub(super) fn key_deleted(&mut self, key: &Key, now: Duration) {
+        let Some(filter) = self.filters.get_mut(key.partition().index()) else { return };
+        if is_filtered(key) {
+            filter.earn(CREDIT_PER_DELETION);
         }
-        let Some(filter) = self.partition_mut(id).map(|partition| &mut partition.filter) else { return };
+        if filter.build.is_none() && filter.wants_stretch() && now >= filter.used_at + IDLE_AFTER {
+            filter.complete = None;
+        }
+    }
+
+    /// Records that a partition has been flushed, which makes a rebuild due.
+    pub(super) fn flushed(&mut self, id: PartitionId) {
+        let Some(filter) = self.filters.get_mut(id.index()) else { return };
+        filter.credit = usize::MAX;
+    }
+
+    /// Notes the result of a read from the replicas that a Bloom filter could have saved, had it excluded the key.
+    /// If the key has no value, the filter earns credit. Returns the calls for its next stretch, if one is due.
+    pub(super) fn note_read(
+        &mut self,
+        key: &Key,
+        found: Option<&Row>,
+        reach: &Reach,
+    ) -> Option<(Replicas, Target, ReplicaRequest)> {
+        if !is_filtered(key) || found.is_some_and(|row| !matches!(row.content, Content::Tombstone)) {
+            return None;
+        }
+        let (id, group, now) = (key.partition(), reach.group(), reach.clock.now());
+        let filter = self.filters.get_mut(id.index())?;
         if filter.build.is_none() && !filter.excludes(key.hash()) {
             filter.earn(CREDIT_PER_READ);
         }
-        self.fetch_stretch(id);
-    }
-
-    /// Requests the next stretch of the partition's Bloom filter, if one is due.
-    fn fetch_stretch(&mut self, id: PartitionId) {
-        let Some(partition) = self.partition(id) else { return };
-        let (filter, group) = (&partition.filter, &partition.group);
-        let is_due = filter.wants_stretch() && self.now >= filter.paused_until;
-        let has_capacity = self.filters.budget.is_some() && self.filters.calls < CALLS_MAX;
-        if !is_due || !has_capacity || partition.open_promise().is_none() {
-            return;
-        }
+        let is_due = filter.wants_stretch() && now >= filter.paused_until && self.calls < CALLS_MAX;
+        let generation = reach.partition.open().filter(|_| is_due)?.generation;
         let is_source =
-            |w| self.is_available(w) && (partition.has_promised(w) || mutants::on(Mutant::FilterUnpromised));
-        let without = |avoided| group.smallest_quorum(|w| is_source(w) && Some(w) != avoided);
+            |w| reach.partition.ownership.has_promised(w) || mutants::on(Mutant::FilterUnpromised);
         let avoided = group.replicas.iter().rev().nth(filter.failures % group.replicas.len().max(1));
+        let without = |avoided| reach.quorum(|w| is_source(w) && Some(w) != avoided);
         let mut choices = [avoided.copied(), None].into_iter().map(without);
-        let Some(mut sources) = choices.find(|set| group.is_quorum(|w| set.contains(&w))) else { return };
+        let mut sources = choices.find(|set| group.is_quorum(|w| set.contains(&w)))?;
         if mutants::on(Mutant::FilterFromOne) {
             sources.truncate(1);
         }
-        let (epoch, generation, now) = (group.epoch, partition.generation(), self.now);
-        self.filters.round = self.filters.round.wrapping_add(1);
-        self.filters.calls += sources.len();
-        let round = self.filters.round;
-        let Some(filter) = self.partition_mut(id).map(|partition| &mut partition.filter) else { return };
+        self.round = self.round.wrapping_add(1);
+        self.calls += sources.len();
         filter.used_at = now;
         if filter.build.is_none() {
             (filter.credit, filter.skipped) = (0, 0);
         }
         let begin = || Build { bloom: Bloom::default(), covered: FIRST_HASH, stretch: None };
-        let build = filter.build.get_or_insert_with(begin);
+        let (build, round) = (filter.build.get_or_insert_with(begin), self.round);
         build.stretch = Some(Stretch { round, generation, asked: sources.len(), digests: Vec::new() });
-        let request = SyncRequest::Digest { partition: id, epoch, from: build.covered, limit: STRETCH_ROWS };
-        for worker in sources {
-            self.call(worker, Target::Filter(id, round), ReplicaRequest::Sync(Box::new(request.clone())));
-        }
+        let (epoch, from) = (group.epoch, build.covered);
+        let request = SyncRequest::Digest { partition: id, epoch, from, limit: STRETCH_ROWS };
+        Some((sources, Target::Filter(id, round), ReplicaRequest::Sync(Box::new(request))))
     }
 
-    pub(super) fn filter_answer(&mut self, id: PartitionId, round: u32, answer: Answer) {
-        self.filters.calls -= 1;
-        let Some(Some(partition)) = self.partitions.get_mut(id.index()) else { return };
-        let generation = partition.open_promise().map(|_| partition.generation());
-        let filter = &mut partition.filter;
+    /// Takes in the answer to a digest request of this round.
+    pub(super) fn answered(
+        &mut self,
+        id: PartitionId,
+        round: u32,
+        answer: Answer,
+        partition: &Partition,
+        now: Duration,
+    ) {
+        self.calls -= 1;
+        let filter = &mut self.filters[id.index()];
         let Some(build) = &mut filter.build else { return };
         let Some(mut stretch) = build.stretch.take_if(|stretch| stretch.round == round) else { return };
-        if generation != Some(stretch.generation) {
+        if partition.open().map(|stamp| stamp.generation) != Some(stretch.generation) {
             return;
         }
         // Digests leave out flushed rows, which are gone for good only if a quorum has that flush.
@@ -278,32 +287,30 @@ impl Core {
                 || mutants::on(Mutant::FilterOverMinorityFlush)
         };
         let Some(digest) = digest_of(answer).filter(agrees) else {
-            (filter.failures, filter.paused_until) = (filter.failures + 1, self.now + RETRY_AFTER);
+            (filter.failures, filter.paused_until) = (filter.failures + 1, now + RETRY_AFTER);
             return;
         };
         stretch.digests.push(digest);
         if stretch.digests.len() < stretch.asked {
             build.stretch = Some(stretch);
-        } else if let Some(budget) = &self.filters.budget
+        } else if let Some(budget) = &self.budget
             && filter.extend(&stretch.digests, budget).is_err()
         {
-            self.evict_for_filter(id);
+            self.evict_for(id, now);
         }
     }
 
     /// Drops idle filters after the filter of partition `id` did not fit the memory budget. If none is idle,
     /// that partition builds no new filter for a while.
-    fn evict_for_filter(&mut self, id: PartitionId) {
-        let mut paused_until = self.now + OVER_BUDGET_PAUSE;
-        for filter in self.partitions.iter_mut().flatten().map(|partition| &mut partition.filter) {
-            if filter.is_kept() && self.now >= filter.used_at + IDLE_AFTER {
+    fn evict_for(&mut self, id: PartitionId, now: Duration) {
+        let mut paused_until = now + OVER_BUDGET_PAUSE;
+        for filter in &mut self.filters {
+            if filter.is_kept() && now >= filter.used_at + IDLE_AFTER {
                 *filter = Filter::default();
-                paused_until = self.now;
+                paused_until = now;
             }
         }
-        if let Some(partition) = self.partition_mut(id) {
-            partition.filter.paused_until = paused_until;
-        }
+        self.filters[id.index()].paused_until = paused_until;
     }
 }
 
@@ -321,4 +328,41 @@ fn digest_of(answer: Answer) -> Option<Digest> {
     let Answer::Reply(ReplicaReply::Synced(reply)) = answer else { return None };
     let SyncReply::Digested(digest) = *reply else { return None };
     digest.state.holes.is_empty().then_some(digest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::parts::{Parts, key, ms};
+
+    fn filters(is_blank: bool) -> Filters {
+        let mut filters = Filters::default();
+        filters.enable(FilterBudget::new(1 << 20), key("k").partition().index() + 1);
+        filters.reset(key("k").partition(), is_blank);
+        filters
+    }
+
+    #[test]
+    fn the_filter_of_a_blank_partition_excludes_a_key_until_it_is_put() {
+        let (parts, mut filters, reports) = (Parts::owned(), filters(true), Reports::default());
+        assert!(filters.is_absent(&key("k"), parts.reach().partition, &reports, ms(0)));
+        filters.put_ended(&key("k"));
+        assert!(!filters.is_absent(&key("k"), parts.reach().partition, &reports, ms(0)));
+    }
+
+    #[test]
+    fn misses_fetch_one_stretch_at_a_time_from_promised_replicas_and_pause_after_a_failure() {
+        let (mut parts, mut filters) = (Parts::owned(), filters(false));
+        let (asked, Target::Filter(id, round), _) =
+            filters.note_read(&key("k"), None, &parts.reach()).unwrap()
+        else {
+            panic!()
+        };
+        assert_eq!(asked.as_slice(), [0, 1]);
+        assert!(filters.note_read(&key("k"), None, &parts.reach()).is_none());
+        filters.answered(id, round, Answer::Lost, parts.reach().partition, ms(0));
+        assert!(filters.note_read(&key("k"), None, &parts.reach()).is_none());
+        parts.clock.advance_to(RETRY_AFTER);
+        assert!(filters.note_read(&key("k"), None, &parts.reach()).is_some());
+    }
 }

@@ -2,11 +2,8 @@
 
 use smallvec::SmallVec;
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::{Epoch, PartitionId};
+use tercet_common::{Epoch, WorkerIx};
 use tercet_ring::quorum::{QuorumTracker, majority};
-
-use super::{Core, WorkerIx};
-use crate::op::OpError;
 
 /// A list of workers that hold a partition, in preference order.
 pub type Replicas = SmallVec<[WorkerIx; 3]>;
@@ -81,80 +78,6 @@ impl Group {
             Some(next) if mutants::on(Mutant::NoJointQuorums) => QuorumTracker::new(next),
             Some(next) => QuorumTracker::joint(&self.replicas, next),
         }
-    }
-}
-
-impl Core {
-    /// Returns all replicas of the partition, old and new, or none if this core does not serve the partition.
-    pub(super) fn replicas(&self, id: PartitionId) -> Replicas {
-        self.partition(id).map(|p| p.group.everyone()).unwrap_or_default()
-    }
-
-    /// Returns a minimal quorum among the partition's reachable replicas, or fewer replicas if no quorum is
-    /// reachable.
-    pub(super) fn quorum_in_reach(&self, id: PartitionId) -> Replicas {
-        self.quorum_without(id, None)
-    }
-
-    /// Picks a minimal quorum among the partition's reachable replicas, and if possible avoids the replica
-    /// that gets deferred puts, because that one may be behind.
-    pub(super) fn quorum_up_to_date(&self, id: PartitionId) -> Replicas {
-        self.quorum_without(id, self.spare(id))
-    }
-
-    fn quorum_without(&self, id: PartitionId, spared: Option<WorkerIx>) -> Replicas {
-        let pick = |group: &Group| group.smallest_quorum(|w| self.is_available(w) && Some(w) != spared);
-        self.partition(id).map(|p| pick(&p.group)).unwrap_or_default()
-    }
-
-    /// Returns the replica that gets the partition's puts late, in larger commits: the straggler if it is a
-    /// replica, or else a fixed one. Returns `None` if the other available replicas form no quorum.
-    pub(super) fn spare(&self, id: PartitionId) -> Option<WorkerIx> {
-        let group = &self.partition(id)?.group;
-        let workers = self.names.len() as WorkerIx;
-        let before = |w: &WorkerIx| (self.straggler.worker() + workers - w) % workers;
-        let spare = group.everyone().into_iter().min_by_key(before)?;
-        group.is_quorum(|w| w != spare && self.is_available(w)).then_some(spare)
-    }
-
-    /// Whether the available workers include a quorum of the partition's replicas.
-    pub(super) fn is_reachable(&self, id: PartitionId) -> bool {
-        self.is_quorum(id, |w| self.is_available(w))
-    }
-
-    /// Whether a quorum of the partition's replicas is reachable, or was within the grace period
-    /// `quorum_grace`.
-    pub(super) fn has_quorum(&self, id: PartitionId) -> bool {
-        self.is_quorum(id, |w| self.was_available(w))
-    }
-
-    /// Whether a worker is available, or was within the grace period.
-    pub(super) fn was_available(&self, worker: WorkerIx) -> bool {
-        let left_at = self.left_at.get(usize::from(worker)).copied().flatten();
-        self.is_available(worker) || left_at.is_some_and(|at| self.now < at + self.tuning.quorum_grace)
-    }
-
-    pub(super) fn is_quorum(&self, id: PartitionId, of: impl Fn(WorkerIx) -> bool) -> bool {
-        self.partition(id).is_some_and(|p| p.group.is_quorum(of))
-    }
-
-    /// Returns the error for a write that was not applied: [`OpError::NoQuorum`] if too few of the
-    /// partition's replicas are reachable, and otherwise [`OpError::NotTaken`].
-    pub(super) fn no_quorum(&self, id: PartitionId) -> OpError {
-        let Some(partition) = self.partition(id) else {
-            return OpError::NoQuorum { needed: 1, available: 0 };
-        };
-        let mut tracker = partition.group.tracker();
-        partition
-            .group
-            .everyone()
-            .into_iter()
-            .filter(|w| !self.is_available(*w))
-            .for_each(|w| tracker.fail(w));
-        if !tracker.unreachable() {
-            return OpError::NotTaken;
-        }
-        OpError::NoQuorum { needed: tracker.needed(), available: tracker.available() }
     }
 }
 

@@ -8,10 +8,7 @@
 use std::collections::BTreeSet;
 
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::{Epoch, Key, PartitionId, Promise};
-
-use super::Core;
-use super::key_queue::Phase;
+use tercet_common::{Epoch, Key, Promise};
 
 /// The most memory, in bytes, for one partition's list of keys with in-doubt writes. Each key counts for its
 /// length and [`KEY_OVERHEAD`].
@@ -59,52 +56,43 @@ impl InDoubtWrites {
     pub(super) fn found_blank(&mut self, epoch: Epoch) {
         self.unknown_upto.take_if(|upto| *upto == Promise::default() && epoch == FIRST_CLAIM);
     }
+
+    /// The keys that may have an in-doubt write. `None` if the replicas have to be compared first.
+    pub(super) fn keys(&self) -> Option<Vec<Key>> {
+        self.unknown_upto.is_none().then(|| self.keys.iter().cloned().collect())
+    }
+
+    /// The promise above which the replicas have to be compared, if they have to.
+    pub(super) fn needs_fence_above(&self) -> Option<Promise> {
+        self.unknown_upto
+    }
+
+    /// Records that all replicas were compared and repaired after they had promised `fence`, but for the `skipped`
+    /// keys.
+    pub(super) fn compared<'a>(&mut self, fence: Promise, skipped: impl Iterator<Item = &'a Key>) {
+        if self.unknown_upto.take_if(|upto| *upto < fence).is_some() {
+            self.keys.extend(skipped.filter(|key| !key.database().is_hidden()).cloned());
+        }
+    }
 }
 
-impl Core {
-    /// The keys that may have an in-doubt write. `None` if the replicas have to be compared first.
-    pub fn in_doubt(&self, id: PartitionId) -> Option<Vec<Key>> {
-        let InDoubtWrites { keys, unknown_upto } = &self.partition(id)?.in_doubt;
-        unknown_upto.is_none().then(|| keys.iter().cloned().collect())
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::parts::{key, rival};
 
-    /// Reports again the keys whose bases were in-doubt writes and are still being written back, for a search
-    /// index that has missed the first report.
-    pub fn repeat_in_doubt_bases(&mut self) {
-        let adopts = |phase: &Phase| match phase {
-            Phase::Put(put) => put.batch.adopts,
-            Phase::Moving(moving) => moving.batch.adopts,
-            // Queues in these phases have yet to read their base.
-            Phase::Idle | Phase::Waiting { .. } | Phase::Base(_) => false,
-        };
-        let queues = self.queues.iter().filter(|(_, queue)| adopts(&queue.phase));
-        self.out.in_doubt_bases.extend(queues.map(|(_, queue)| queue.key.clone()));
-    }
-
-    /// Prepares the comparison of replicas that finds a partition's unknown in-doubt writes, and returns the
-    /// promise that all replicas must give before it. That promise is above all those writes, and so are the
-    /// puts in flight.
-    ///
-    /// Takes the partition over again if need be. Returns `None` if no comparison is needed, while there is
-    /// no such promise, or while a replica is unreachable.
-    pub fn fence_in_doubt_writes(&mut self, id: PartitionId) -> Option<Promise> {
-        let upto = self.partition(id)?.in_doubt.unknown_upto?;
-        self.retake(id, upto);
-        let is_ready = self.replicas(id).into_iter().all(|worker| self.is_available(worker))
-            && self.lowest_in_flight(id).is_none_or(|lowest| lowest.promise() > upto);
-        self.promise_of(id).filter(|_| is_ready)
-    }
-
-    /// Reports that all replicas were compared and repaired after they had promised `fence`.
-    pub fn in_doubt_writes_compared(&mut self, id: PartitionId, fence: Promise) {
-        let Some(Some(partition)) = self.partitions.get_mut(id.index()) else { return };
-        if partition.in_doubt.unknown_upto.take_if(|upto| *upto < fence).is_some() {
-            // A comparison skips the keys that are being put.
-            let queues = self.queues.iter().map(|(_, queue)| queue);
-            let skipped =
-                queues.filter(|queue| queue.partition == id && matches!(queue.phase, Phase::Put(_)));
-            let keys = skipped.map(|queue| queue.key.clone());
-            partition.in_doubt.keys.extend(keys.filter(|key| !key.database().is_hidden()));
-        }
+    #[test]
+    fn after_an_overflow_only_a_comparison_above_the_puts_makes_the_keys_known() {
+        let mut writes = InDoubtWrites::new();
+        writes.found_blank(FIRST_CLAIM);
+        writes.abandoned(&key("a"), rival(3));
+        assert_eq!(writes.keys(), Some(vec![key("a")]));
+        (0..BYTES_MAX / KEY_OVERHEAD).for_each(|n| writes.abandoned(&key(&n.to_string()), rival(3)));
+        writes.compared(rival(3), [].iter());
+        assert_eq!((writes.keys(), writes.needs_fence_above()), (None, Some(rival(3))));
+        writes.compared(rival(4), [key("skipped")].iter());
+        assert!(writes.keys().unwrap().contains(&key("skipped")));
+        writes.acknowledged(&key("skipped"));
+        assert!(!writes.keys().unwrap().contains(&key("skipped")));
     }
 }

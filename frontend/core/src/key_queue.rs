@@ -8,417 +8,440 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use smallvec::SmallVec;
+use hashbrown::HashMap;
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::value::Open;
-use tercet_common::{Ballot, Body, Key, PartitionId, Row, VectorClock};
+use tercet_common::{Ballot, Key, PartitionId, Promise, ReplicaRequest, Row};
 
-use super::arena::Id;
-use super::base::Base;
-use super::put::Put;
-use super::timer::Timer;
-use super::transfer::Moving;
-use super::{Answer, COMBINE_LEN_MAX, Completion, Core, FlushDone, Missed, Replicas, WorkerIx};
-use crate::op::{Found, OpError, ReadOp, Update, WriteOp, Written};
+use crate::arena::{Arena, Id};
+use crate::base::Base;
+use crate::batch::{Batch, Next};
+pub(super) use crate::batch::{Item, Queued};
+use crate::cache::{CachedRead, OwnerCache};
+use crate::calls::Answer;
+use crate::collection_cache::CollectionCache;
+use crate::expired::ExpiryClock;
+use crate::op::{OpError, ReadLevel};
+use crate::partition::{Partitions, Stamp};
+use crate::put::Put;
+use crate::reach::Reach;
+use crate::read::ReadRequest;
+use crate::transfer::Moving;
+use crate::{Counts, Moved, Outbox, Priority, Replicas, Tuning, WorkerIx};
 
-/// An operation that waits in a key queue or travels with a put.
-pub(super) struct Queued {
-    pub(super) key: Key,
-    pub(super) item: Item,
-    pub(super) since: Duration,
-    pub(super) deadline: Duration,
-    /// Whether the operation's change has been sent in a put, so that the outcome of that put matters to it.
-    pub(super) sent: bool,
-    /// The error with which this operation fails even if the put that it shares succeeds.
-    pub(super) error: Option<OpError>,
-    /// The ballot and clock of the version that the operation wrote or saw. That differs from the put's if a later
-    /// operation in the batch wrote again.
-    pub(super) version: Option<(Ballot, VectorClock)>,
+/// The most operations that share one put.
+const COMBINE_LEN_MAX: usize = 1_024;
+
+/// The decisions of a base read or a put after an event, in the order in which they take effect.
+#[derive(Default, PartialEq, Debug)]
+pub(super) struct Step {
+    /// A promise that a replica has shown, above which the next take-over has to bid.
+    pub(super) saw: Option<Promise>,
+    /// The replicas that are to be sent [the request](KeyQueue::request).
+    pub(super) send: Replicas,
+    /// The delay after which the queue's timer has to fire.
+    pub(super) timer: Option<Duration>,
+    pub(super) outcome: Option<Outcome>,
 }
 
-pub(super) enum Item {
-    Write {
-        update: Box<dyn Update>,
-        blind: bool,
-    },
-    /// A read that needs the key's state confirmed by a put or by agreeing replicas.
-    Confirm {
-        op: ReadOp,
-        seen: Option<Box<Row>>,
-    },
-    /// A request of healing to put the key's current version again, under a fresh ballot.
-    Rewrite(FlushDone),
+/// How a base read or a put ends.
+#[derive(PartialEq, Debug)]
+pub(super) enum Outcome {
+    /// A quorum has answered the base read, or stored the put.
+    Done,
+    /// All replicas have answered the base read, and too few can vouch for the key.
+    Damaged,
+    /// The batch starts over after a take-over above this promise.
+    Deposed(Promise),
+    /// The batch starts over, because its term, generation or epoch has ended.
+    CutOff,
+    Failed(OpError),
 }
 
-impl Queued {
-    pub(super) fn write(op: WriteOp, since: Duration, deadline: Duration) -> Self {
-        let item = Item::Write { update: op.update, blind: op.blind };
-        Self::new(op.key, item, since, deadline)
+impl Outcome {
+    /// The promise above which the partition has to be taken over again, if any.
+    pub(super) fn fence(&self) -> Option<Promise> {
+        if let Self::Deposed(promise) = self { Some(*promise) } else { None }
     }
+}
 
-    pub(super) fn confirm(op: ReadOp, since: Duration, deadline: Duration) -> Self {
-        Self::new(op.key.clone(), Item::Confirm { op, seen: None }, since, deadline)
-    }
-
-    pub(super) fn rewrite(key: Key, done: FlushDone, since: Duration, deadline: Duration) -> Self {
-        Self::new(key, Item::Rewrite(done), since, deadline)
-    }
-
-    fn new(key: Key, item: Item, since: Duration, deadline: Duration) -> Self {
-        Self { key, item, since, deadline, sent: false, error: None, version: None }
-    }
-
-    pub(super) fn is_blind(&self) -> bool {
-        matches!(self.item, Item::Write { blind: true, .. })
-    }
-
-    pub(super) fn is_seal(&self) -> bool {
-        matches!(&self.item, Item::Write { update, .. } if update.is_seal())
-    }
-
-    pub(super) fn is_replay(&self) -> bool {
-        matches!(&self.item, Item::Write { update, .. } if update.is_replay())
-    }
-
-    pub(super) fn is_upkeep(&self) -> bool {
-        matches!(&self.item, Item::Write { update, .. } if update.is_upkeep())
+impl From<Outcome> for Step {
+    fn from(outcome: Outcome) -> Self {
+        Self { outcome: Some(outcome), ..Self::default() }
     }
 }
 
 /// The operations on one key, and the step that they are at. It exists only while some operation is queued or in
 /// flight.
+///
+/// Invariant: at most one batch is under way, and all its operations arrived before those in `waiting`. Meanwhile
+/// there is no `last_put`, so a put that fails leaves no base behind.
 pub(super) struct KeyQueue {
-    pub(super) key: Key,
-    pub(super) partition: PartitionId,
-    pub(super) waiting: VecDeque<Queued>,
-    pub(super) phase: Phase,
+    key: Key,
+    waiting: VecDeque<Queued>,
+    phase: Phase,
     /// This owner's last acknowledged put of the key. It is no longer valid once the partition's generation changes.
-    pub(super) last_put: Option<LastPut>,
+    last_put: Option<LastPut>,
     /// The version that the batch under way replaces, if it has an expiry and the batch has found it alive.
-    pub(super) renewed: Option<Arc<Row>>,
+    renewed: Option<Arc<Row>>,
     /// A counter that identifies the current phase. Answers and timers that carry an earlier round are ignored.
-    pub(super) round: u32,
+    round: u32,
 }
 
-pub(super) struct LastPut {
-    pub(super) generation: u64,
-    pub(super) row: Row,
+struct LastPut {
+    generation: u64,
+    row: Row,
     /// A quorum of replicas that have stored the row.
-    pub(super) holders: Replicas,
+    holders: Replicas,
 }
 
 /// The step that a key queue is at. The large states are boxed, since copying them at each step would cost more than
 /// an allocation.
 pub(super) enum Phase {
     Idle,
-    /// The queue waits for ownership of its partition, or for a reachable quorum. `batch` holds operations whose put
-    /// was refused.
-    Waiting {
-        batch: Option<Box<Batch>>,
-    },
+    /// The queue waits for ownership of its partition, or for a reachable quorum. It may hold a batch whose put was
+    /// refused.
+    Waiting(Option<Box<Batch>>),
     Base(Box<Base>),
     /// The queue waits while the shell uploads or downloads the bytes of a large value.
     Moving(Box<Moving>),
     Put(Box<Put>),
 }
 
-/// Operations that share one put and its outcome.
-pub(super) struct Batch {
-    pub(super) ops: Vec<Queued>,
-    /// Ballots under which the operations' present results were sent.
-    pub(super) sent: SmallVec<[Ballot; 1]>,
-    /// The ballots of earlier attempts to apply the operations, whose puts were found not to have happened.
-    pub(super) abandoned: SmallVec<[Ballot; 1]>,
-    /// Whether a minority may hold one of the batch's puts, which a read could make chosen. So the operations cannot
-    /// be reported as unapplied until a higher put is acknowledged.
-    pub(super) touched: bool,
-    /// Whether the batch's put replaces an expired version whose expiry has yet to be announced.
-    pub(super) expires: bool,
-    /// Whether the batch's put repeats a version from an earlier term.
-    pub(super) adopts: bool,
-    /// The bytes last transferred for this batch, and their body.
-    pub(super) moved: Option<(Bytes, Body)>,
-    /// The base with its collection decoded, if that had to be fetched.
-    pub(super) opened: Option<Arc<Row>>,
-    /// The decoded form of the collection that the batch puts.
-    pub(super) open: Option<Arc<Open>>,
-}
-
-impl Batch {
-    /// Updates the operations' versions when their content is put again under a fresh ballot.
-    pub(super) fn restamp(&mut self, ballot: Ballot, clock: &VectorClock, old: impl Fn(Ballot) -> bool) {
-        for op in &mut self.ops {
-            if op.version.as_ref().is_none_or(|(version, _)| old(*version)) {
-                op.version = Some((ballot, clock.clone()));
-            }
-        }
+impl KeyQueue {
+    pub(super) fn key(&self) -> &Key {
+        &self.key
     }
 
-    pub(super) fn deadline(&self) -> Duration {
-        self.ops.first().map_or(Duration::ZERO, |op| op.deadline)
+    pub(super) fn round(&self) -> u32 {
+        self.round
     }
 
-    /// Returns the error for a failed batch: `unapplied` if none of its puts can take effect, and otherwise
-    /// [`OpError::Uncertain`].
-    pub(super) fn failure(&self, unapplied: OpError) -> OpError {
-        if self.touched { OpError::Uncertain } else { unapplied }
-    }
-}
-
-/// Where a batch's base comes from.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Origin {
-    /// No base was read, because the batch's first operation is a blind write.
-    Blind,
-    /// The base is the owner's own last acknowledged put, or an expired version from its cache.
-    LastPut,
-    /// The base was read from a quorum with get-for-write. `chosen` says whether a majority holds that very version.
-    Replicas { chosen: bool, ballot: Ballot, holder: WorkerIx },
-}
-
-impl Core {
-    /// The versions that have expired while a put that replaces them is under way. Listings must still show them.
-    pub fn replaced_past_expiry(&self) -> impl Iterator<Item = &Arc<Row>> {
-        let renewed = self.queues.iter().filter_map(|(_, queue)| queue.renewed.as_ref());
-        renewed.filter(|row| self.has_expired(row))
+    /// Whether a base read, a transfer or a put is under way.
+    pub(super) fn is_busy(&self) -> bool {
+        !matches!(self.phase, Phase::Idle | Phase::Waiting(_))
     }
 
-    pub(super) fn enqueue(&mut self, queued: Queued) {
-        match self.pins.get_mut(&queued.key) {
-            Some(parked) => {
-                if parked.is_empty() {
-                    self.out.parked.push(queued.key.clone());
-                }
-                parked.push_back(queued);
-            }
-            None => self.enqueue_past_pin(queued),
-        }
+    /// Begins a new round in this phase, and returns its number.
+    pub(super) fn enter(&mut self, phase: Phase) -> u32 {
+        assert!(!self.is_busy(), "a key has one batch under way at a time");
+        (self.phase, self.round) = (phase, self.round + 1);
+        self.round
     }
 
-    pub(super) fn enqueue_past_pin(&mut self, queued: Queued) {
-        let id = match self.queue_of.get(&queued.key) {
-            Some(id) => *id,
-            None => {
-                let key = queued.key.clone();
-                // Most keys never have a second operation waiting.
-                let (partition, waiting) = (key.partition(), VecDeque::with_capacity(1));
-                let queue = KeyQueue {
-                    key: key.clone(),
-                    partition,
-                    waiting,
-                    phase: Phase::Idle,
-                    last_put: None,
-                    renewed: None,
-                    round: 0,
-                };
-                let id = self.queues.insert(queue);
-                self.queue_of.insert(key, id);
-                id
-            }
-        };
-        let Some(queue) = self.queues.get_mut(id) else { return };
-        queue.waiting.push_back(queued);
-        if matches!(queue.phase, Phase::Idle) {
-            self.advance(id);
-        }
+    /// Ends the present phase, and returns it.
+    pub(super) fn leave(&mut self) -> Phase {
+        std::mem::replace(&mut self.phase, Phase::Idle)
     }
 
-    /// Starts a key queue's next step, unless one is running.
-    pub(super) fn advance(&mut self, id: Id) {
-        let Some(queue) = self.queues.get_mut(id) else { return };
-        let mut batch = match std::mem::replace(&mut queue.phase, Phase::Idle) {
+    fn batch(&self) -> Option<&Batch> {
+        match &self.phase {
             Phase::Idle => None,
-            Phase::Waiting { batch } => batch,
-            busy => {
-                queue.phase = busy;
-                return;
-            }
-        };
-        let partition = queue.partition;
-        self.stop_waiting(partition, id);
-        if let Some(waited) = batch.take_if(|b| self.is_late(partition, b.deadline())) {
-            let error = waited.failure(self.no_quorum(partition));
-            self.fail_batch(id, *waited, error);
-        }
-        self.expire_queue(id);
-        if batch.is_none() {
-            self.read_last_put(id);
-        }
-        let Some(queue) = self.queues.get_mut(id) else { return };
-        if batch.is_none() && queue.waiting.is_empty() {
-            self.queue_of.remove(&queue.key);
-            self.queues.remove(id);
-            return self.leave_unwanted(partition);
-        }
-        let open = self.partition(partition).and_then(|p| p.open_promise().map(|_| p.generation()));
-        let Some(generation) = open.filter(|_| self.is_reachable(partition)) else {
-            return self.wait(id, batch.map(|batch| *batch));
-        };
-        if let Some(batch) = batch {
-            return self.start_base(id, *batch);
-        }
-        let Some(queue) = self.queues.get_mut(id) else { return };
-        queue.renewed = None;
-        let known = queue
-            .last_put
-            .take()
-            .filter(|k| k.generation == generation || mutants::on(Mutant::MemoryOverGenerations));
-        let batch = form_batch(&mut queue.waiting);
-        if batch.ops.len() > 1 {
-            self.out.counts.combined += batch.ops.len() as u64 - 1;
-        }
-        let known = known.map(|known| known.row).or_else(|| self.expired_in_cache(&batch));
-        match (known, batch.ops.first().is_some_and(Queued::is_blind)) {
-            (Some(known), _) => self.apply(id, batch, Some(known), Origin::LastPut),
-            (None, true) => self.apply(id, batch, None, Origin::Blind),
-            (None, false) => self.start_base(id, batch),
+            Phase::Waiting(batch) => batch.as_deref(),
+            Phase::Base(base) => Some(base.batch()),
+            Phase::Moving(moving) => Some(moving.batch()),
+            Phase::Put(put) => Some(put.batch()),
         }
     }
 
-    /// Fails operations that are past their deadline, or have had no quorum for the grace period.
-    pub(super) fn expire_queue(&mut self, id: Id) {
-        let (now, grace) = (self.now, self.tuning.quorum_grace);
-        let Some(queue) = self.queues.get(id) else { return };
-        let partition = queue.partition;
-        let late = |op: &&Queued| {
-            self.is_late(partition, op.deadline) || now >= op.since + grace && !self.has_quorum(partition)
-        };
-        // In order of arrival, so the late ones come first.
-        let count = queue.waiting.iter().take_while(late).count();
-        let Some(queue) = self.queues.get_mut(id).filter(|_| count > 0) else { return };
-        let expired: Vec<Queued> = queue.waiting.drain(..count).collect();
-        let error = self.no_quorum(partition);
-        for op in expired {
-            self.finish_op(op, Err(error.clone()));
+    /// Stops waiting, and fails the operations that are late. Returns the batch that has to start over, if there is
+    /// one: the one that has waited, or else `restarted`.
+    pub(super) fn wake(
+        &mut self,
+        restarted: Option<Box<Batch>>,
+        reach: &Reach,
+        out: &mut Outbox,
+    ) -> Option<Box<Batch>> {
+        let mut batch =
+            if let Phase::Waiting(waited) = self.leave() { waited.or(restarted) } else { restarted };
+        if let Some(late) = batch.take_if(|batch| reach.is_late(batch.deadline())) {
+            late.fail(reach.no_quorum(), reach.group(), out);
         }
+        self.expire(reach, out);
+        batch
     }
 
-    /// Restarts a batch from its base read, as soon as the partition is ready.
-    pub(super) fn resume(&mut self, id: Id, batch: Batch) {
-        let Some(queue) = self.queues.get_mut(id) else { return };
-        queue.phase = Phase::Waiting { batch: Some(Box::new(batch)) };
-        self.advance(id);
-    }
-
-    pub(super) fn wait(&mut self, id: Id, batch: Option<Batch>) {
-        let Some(queue) = self.queues.get_mut(id) else { return };
-        queue.phase = Phase::Waiting { batch: batch.map(Box::new) };
-        queue.round += 1;
-        let (round, partition) = (queue.round, queue.partition);
-        let delay = self.tuning.quorum_grace.min(self.tuning.replica_timeout);
-        self.timers.set(self.now + delay, Timer::KeyQueue(id, round));
-        self.wait_for_partition(partition, id);
-    }
-
-    pub(super) fn set_queue_timer(&mut self, id: Id, delay: Duration) {
-        if let Some(queue) = self.queues.get(id) {
-            self.timers.set(self.now + delay, Timer::KeyQueue(id, queue.round));
-        }
-    }
-
-    pub(super) fn queue_timer(&mut self, id: Id, round: u32) {
-        let Some(queue) = self.queues.get(id).filter(|queue| queue.round == round) else { return };
-        match &queue.phase {
-            Phase::Idle | Phase::Moving(_) => {}
-            Phase::Waiting { .. } => self.advance(id),
-            Phase::Base(_) => self.base_timer(id),
-            Phase::Put(_) => self.put_timer(id),
-        }
-    }
-
-    /// Whether the key queue is still in this round.
-    pub(super) fn awaits(&self, id: Id, round: u32) -> bool {
-        self.queues.get(id).is_some_and(|queue| queue.round == round && !matches!(queue.phase, Phase::Idle))
-    }
-
-    pub(super) fn queue_answer(&mut self, id: Id, worker: WorkerIx, answer: Answer) {
-        let Some(queue) = self.queues.get(id) else { return };
-        match &queue.phase {
-            Phase::Base(_) => self.base_answer(id, worker, answer),
-            Phase::Put(_) => self.put_answer(id, worker, answer),
-            Phase::Idle | Phase::Waiting { .. } | Phase::Moving(_) => {}
-        }
-    }
-
-    pub(super) fn finish_ok(&mut self, batch: Batch, written: Written) {
-        if let Some(partition) = batch.ops.first().and_then(|op| self.partition_mut(op.key.partition())) {
-            partition.outbid = 0;
-        }
-        let each = std::iter::repeat_n(written, batch.ops.len());
-        for (op, written) in batch.ops.into_iter().zip(each) {
-            self.finish_op(op, Ok(written));
-        }
-    }
-
-    pub(super) fn finish_err(&mut self, batch: Batch, error: OpError) {
-        for op in batch.ops {
-            self.finish_op(op, Err(error.clone()));
-        }
-    }
-
-    /// Fails all operations of a batch with `error`. After an uncertain outcome it also reports the key for repair,
-    /// since the replicas may differ now or later.
-    pub(super) fn fail_batch(&mut self, id: Id, batch: Batch, error: OpError) {
-        if error == OpError::Uncertain
-            && let Some(queue) = self.queues.get(id)
+    /// Fails operations that are past their deadline, or have had no quorum for the grace period. They wait in the
+    /// order of their arrival, so the late ones come first.
+    fn expire(&mut self, reach: &Reach, out: &mut Outbox) {
+        while let Some(op) =
+            self.waiting.pop_front_if(|op| reach.is_late(op.deadline) || reach.is_hopeless(op.since))
         {
-            let key = queue.key.clone();
-            for worker in self.replicas(queue.partition) {
-                self.missed(worker, &key);
-                self.lacks(worker, key.partition(), || Missed::Unrepaired(key.partition()));
+            op.finish(Err(reach.no_quorum()), out);
+        }
+    }
+
+    /// Takes all waiting operations if they are reads that the last put answers, once that is proven.
+    pub(super) fn read_last_put(
+        &mut self,
+        stamp: Stamp,
+        clock: ExpiryClock,
+    ) -> Option<impl Iterator<Item = CachedRead> + use<>> {
+        let is_read = |queued: &Queued| matches!(&queued.item, Item::Confirm { op, .. } if op.level == ReadLevel::Quorum);
+        let only_reads = !self.waiting.is_empty() && self.waiting.iter().all(is_read);
+        let serves = |last: &mut LastPut| {
+            only_reads && last.generation == stamp.generation && !clock.has_expired(&last.row)
+        };
+        let LastPut { row, holders, .. } = self.last_put.take_if(serves)?;
+        let row = Arc::new(row);
+        Some(std::mem::take(&mut self.waiting).into_iter().filter_map(
+            move |Queued { item, since, deadline, .. }| {
+                let Item::Confirm { op, .. } = item else { return None };
+                Some(CachedRead::new(
+                    ReadRequest { op, since, deadline },
+                    stamp,
+                    row.clone(),
+                    holders.clone(),
+                ))
+            },
+        ))
+    }
+
+    /// Takes the waiting operations that share the next put, up to the limit. Also returns the last put's row, if that
+    /// is still valid in this `generation`.
+    pub(super) fn next_batch(&mut self, generation: u64, counts: &mut Counts) -> (Batch, Option<Row>) {
+        self.renewed = None;
+        let is_valid =
+            |last: &LastPut| last.generation == generation || mutants::on(Mutant::MemoryOverGenerations);
+        // Usually all of them go, and the buffer is reused.
+        let ops: Vec<Queued> = match self.waiting.len() <= COMBINE_LEN_MAX {
+            true => std::mem::take(&mut self.waiting).into(),
+            false => self.waiting.drain(..COMBINE_LEN_MAX).collect(),
+        };
+        counts.combined += ops.len().saturating_sub(1) as u64;
+        (Batch::new(ops), self.last_put.take().filter(is_valid).map(|last| last.row))
+    }
+
+    /// Returns operations of the batch under way to the front of the queue.
+    pub(super) fn put_back(&mut self, ops: Vec<Queued>) {
+        ops.into_iter().rev().for_each(|op| self.waiting.push_front(op));
+    }
+
+    /// Records the live version that the batch under way replaces, if any.
+    pub(super) fn replaces(&mut self, live: Option<Row>) {
+        self.renewed = live.filter(|row| row.content.expires_at().is_some()).map(Arc::new);
+    }
+
+    /// Keeps an acknowledged put as the base of the next batch.
+    pub(super) fn remember(&mut self, generation: u64, row: Row, holders: Replicas) {
+        self.last_put = Some(LastPut { generation, row, holders });
+    }
+
+    /// The request that the base read or put under way has for a replica.
+    pub(super) fn request(&self, worker: WorkerIx) -> Option<(ReplicaRequest, Priority)> {
+        match &self.phase {
+            Phase::Base(base) => Some((base.request(&self.key), Priority::default())),
+            Phase::Put(put) => Some(put.request(worker)),
+            Phase::Idle | Phase::Waiting(_) | Phase::Moving(_) => None,
+        }
+    }
+
+    pub(super) fn answered(
+        &mut self,
+        worker: WorkerIx,
+        answer: Answer,
+        reach: &Reach,
+        out: &mut Outbox,
+    ) -> Step {
+        match &mut self.phase {
+            Phase::Base(base) => base.answered(worker, answer, reach, &mut out.counts),
+            Phase::Put(put) => put.answered(worker, answer, reach),
+            Phase::Idle | Phase::Waiting(_) | Phase::Moving(_) => Step::default(),
+        }
+    }
+
+    pub(super) fn timed_out(&mut self, reach: &Reach, out: &mut Outbox) -> Step {
+        match &mut self.phase {
+            Phase::Base(base) => base.timed_out(reach, &mut out.counts),
+            Phase::Put(put) => {
+                let step = put.timed_out(reach);
+                if step.outcome.is_none() {
+                    self.expire(reach, out);
+                }
+                step
+            }
+            Phase::Idle | Phase::Waiting(_) | Phase::Moving(_) => Step::default(),
+        }
+    }
+
+    /// Makes sure that a put which waits for a slow worker has its deadline enforced.
+    pub(super) fn watch_put(&mut self, tuning: &Tuning) -> Step {
+        if let Phase::Put(put) = &mut self.phase { put.watch(tuning) } else { Step::default() }
+    }
+
+    /// Interrupts a base read or put whose epoch has ended. A transfer's result is judged when it ends.
+    pub(super) fn cut_off(&self) -> Step {
+        if let Phase::Base(_) | Phase::Put(_) = self.phase { Outcome::CutOff.into() } else { Step::default() }
+    }
+
+    /// Ends the transfer of this round, and returns its batch with the next step.
+    pub(super) fn end_transfer(
+        &mut self,
+        round: u32,
+        moved: Moved,
+        reach: &Reach,
+        cache: &mut OwnerCache,
+        opened: &mut CollectionCache,
+    ) -> Option<(Batch, Next)> {
+        let is_awaited = self.round == round && matches!(self.phase, Phase::Moving(_));
+        let Phase::Moving(moving) = is_awaited.then(|| self.leave())? else { return None };
+        if let Moved::Done(_) | Moved::Opened(_) | Moved::Packed(_) = moved {
+            // Time spent on a transfer that made progress does not count against the deadlines.
+            let deadline = reach.clock.now() + reach.tuning.request_timeout;
+            self.waiting.iter_mut().for_each(|op| op.deadline = op.deadline.max(deadline));
+        }
+        Some(moving.end(moved, reach, cache, opened))
+    }
+}
+
+/// The queues of the keys that have operations waiting or in flight.
+///
+/// Invariant: `ids` has exactly one entry for each queue, and no queue is idle between two events.
+#[derive(Default)]
+pub(super) struct KeyQueues {
+    queues: Arena<KeyQueue>,
+    ids: HashMap<Key, Id>,
+}
+
+impl KeyQueues {
+    pub(super) fn len(&self) -> usize {
+        self.queues.len()
+    }
+
+    pub(super) fn contains(&self, key: &Key) -> bool {
+        self.ids.contains_key(key)
+    }
+
+    pub(super) fn get(&self, id: Id) -> Option<&KeyQueue> {
+        self.queues.get(id)
+    }
+
+    pub(super) fn get_mut(&mut self, id: Id) -> Option<&mut KeyQueue> {
+        self.queues.get_mut(id)
+    }
+
+    /// Returns a key queue if it is still in this round.
+    pub(super) fn in_round(&self, id: Id, round: u32) -> Option<&KeyQueue> {
+        self.queues.get(id).filter(|queue| queue.round == round && !matches!(queue.phase, Phase::Idle))
+    }
+
+    /// Adds an operation to its key's queue. Returns the queue's id if it is idle, and so has to be started.
+    pub(super) fn push(&mut self, op: Queued) -> Option<Id> {
+        let id = self.ids.get(&op.key).copied().unwrap_or_else(|| {
+            // Most keys never have a second operation waiting.
+            let (key, waiting) = (op.key.clone(), VecDeque::with_capacity(1));
+            let queue =
+                KeyQueue { key, waiting, phase: Phase::Idle, last_put: None, renewed: None, round: 0 };
+            let id = self.queues.insert(queue);
+            self.ids.insert(op.key.clone(), id);
+            id
+        });
+        let queue = self.queues.get_mut(id)?;
+        queue.waiting.push_back(op);
+        matches!(queue.phase, Phase::Idle).then_some(id)
+    }
+
+    /// Removes an idle queue in which nothing waits, and returns whether it did.
+    pub(super) fn remove_if_empty(&mut self, id: Id) -> bool {
+        let Some(queue) = self.queues.get(id).filter(|queue| queue.waiting.is_empty()) else { return false };
+        self.ids.remove(&queue.key);
+        self.queues.remove(id).is_some()
+    }
+
+    pub(super) fn ids_in(&self, partition: PartitionId) -> Vec<Id> {
+        self.queues.ids_where(|queue| queue.key.partition() == partition)
+    }
+
+    fn of(&self, partition: PartitionId) -> impl Iterator<Item = &KeyQueue> {
+        self.queues.values().filter(move |queue| queue.key.partition() == partition)
+    }
+
+    /// The partition's keys that have a put under way.
+    pub(super) fn being_put(&self, partition: PartitionId) -> impl Iterator<Item = &Key> {
+        self.of(partition).filter(|queue| matches!(queue.phase, Phase::Put(_))).map(KeyQueue::key)
+    }
+
+    /// The partition's keys whose bases are being read, or whose large values are being transferred.
+    pub(super) fn being_read(&self, partition: PartitionId) -> impl Iterator<Item = &Key> {
+        self.of(partition)
+            .filter(|queue| matches!(queue.phase, Phase::Base(_) | Phase::Moving(_)))
+            .map(KeyQueue::key)
+    }
+
+    /// The keys for which a version from an earlier term is being written back. Queues in the other phases have yet
+    /// to read their base.
+    pub(super) fn adopting(&self) -> impl Iterator<Item = &Key> {
+        let writing =
+            self.queues.values().filter(|queue| matches!(queue.phase, Phase::Put(_) | Phase::Moving(_)));
+        writing.filter(|queue| queue.batch().is_some_and(Batch::adopts)).map(KeyQueue::key)
+    }
+
+    /// The versions with an expiry that are being replaced.
+    pub(super) fn being_replaced(&self) -> impl Iterator<Item = &Arc<Row>> {
+        self.queues.values().filter_map(|queue| queue.renewed.as_ref())
+    }
+
+    /// The lowest ballot in the partition whose outcome a batch still has to learn.
+    pub(super) fn lowest_ballot(&self, partition: PartitionId) -> Option<Ballot> {
+        self.of(partition).filter_map(KeyQueue::batch).flat_map(Batch::ballots).min()
+    }
+
+    /// Checks the invariants, also those between the queues and their partitions.
+    pub(super) fn check_invariants(&self, partitions: &Partitions) {
+        assert_eq!(self.queues.len(), self.ids.len());
+        for (id, queue) in self.queues.iter() {
+            assert_eq!(self.ids.get(&queue.key), Some(&id));
+            assert!(!matches!(queue.phase, Phase::Idle), "nothing would wake an idle queue");
+            assert!(queue.batch().is_none() || queue.last_put.is_none());
+            if let Phase::Put(put) = &queue.phase {
+                assert_eq!(put.batch().ballots().max(), Some(put.row().ballot));
+                assert_eq!(partitions[queue.key.partition()].group.epoch, put.row().ballot.epoch);
             }
         }
-        self.finish_err(batch, error);
-    }
-
-    pub(super) fn finish_op(&mut self, op: Queued, outcome: Result<Written, OpError>) {
-        let outcome = outcome.and_then(|mut written| {
-            if let Some(version) = op.version {
-                (written.ballot, written.clock) = version;
-            }
-            op.error.map_or(Ok(written), Err)
-        });
-        let completion = match op.item {
-            Item::Write { update, blind, .. } => {
-                Completion::Write { update, outcome, blind, since: op.since }
-            }
-            Item::Confirm { op: read, seen } => {
-                let result = match outcome {
-                    Ok(written) => Ok(found(seen, &written)),
-                    Err(error @ (OpError::Busy(_) | OpError::Damaged | OpError::Abstained)) => Err(error),
-                    Err(_) => Err(OpError::ReadUnavailable),
-                };
-                Completion::Read { done: read.done, result, whole: read.whole, since: op.since }
-            }
-            Item::Rewrite(done) => Completion::Rewrite { done, result: outcome.map(|_| ()) },
-        };
-        self.out.completions.push(completion);
+        for (id, partition) in partitions.ids().filter_map(|id| Some((id, partitions.get(id)?))) {
+            partition.check_invariants(self.being_put(id).count());
+            let waits = |id: &Id| self.get(*id).is_some_and(|queue| matches!(queue.phase, Phase::Waiting(_)));
+            assert!(partition.waiting().iter().all(waits));
+        }
     }
 }
 
-/// Makes the answer for a read that shared a put: the row that it saw, under the ballot and clock in `written`.
-fn found(seen: Option<Box<Row>>, written: &Written) -> Option<Found> {
-    let row = Row { ballot: written.ballot, clock: written.clock.clone(), ..*seen? };
-    let source = written.synchronous.first()?.clone();
-    Some(Found { row: Arc::new(row), source })
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::parts::{Parts, errors, get, key, ms, row, set};
 
-/// Takes the waiting operations that share the next put, up to the limit.
-fn form_batch(queue: &mut VecDeque<Queued>) -> Batch {
-    let going = queue.len().min(COMBINE_LEN_MAX);
-    // Usually all of them go, and the buffer is reused.
-    let all = going == queue.len();
-    let ops = if all { Vec::from(std::mem::take(queue)) } else { queue.drain(..going).collect() };
-    Batch {
-        ops,
-        sent: SmallVec::new(),
-        abandoned: SmallVec::new(),
-        touched: false,
-        expires: false,
-        adopts: false,
-        moved: None,
-        opened: None,
-        open: None,
+    #[test]
+    fn operations_gather_behind_a_batch_and_take_the_last_put_as_their_base() {
+        let (parts, mut queues, mut counts) = (Parts::owned(), KeyQueues::default(), Counts::default());
+        let id = queues.push(set()).unwrap();
+        let (batch, _) = queues.get_mut(id).unwrap().next_batch(1, &mut counts);
+        let round =
+            queues.get_mut(id).unwrap().enter(Phase::Put(Put::begin(batch, row(1), &parts.reach()).0));
+        assert_eq!([queues.push(set()), queues.push(get())], [None, None]);
+        assert_eq!(queues.lowest_ballot(key("k").partition()), Some(row(1).ballot));
+
+        let queue = queues.get_mut(id).unwrap();
+        queue.leave();
+        queue.remember(1, row(1), Replicas::new());
+        assert!(queue.read_last_put(parts.stamp(), ExpiryClock::default()).is_none(), "a write waits too");
+        let (batch, base) = queue.next_batch(1, &mut counts);
+        assert_eq!((batch.ops().len(), base, counts.combined), (2, Some(row(1)), 1));
+        queue.remember(1, row(2), Replicas::new());
+        assert_eq!(queue.next_batch(2, &mut counts).1, None, "the generation has changed");
+        assert!(
+            queues.in_round(id, round).is_none() && queues.remove_if_empty(id) && !queues.contains(&key("k"))
+        );
+    }
+
+    #[test]
+    fn waiting_operations_fail_after_the_grace_period_without_a_quorum() {
+        let (mut parts, mut queues, mut out) = (Parts::owned(), KeyQueues::default(), Outbox::default());
+        let id = queues.push(set()).unwrap();
+        parts.lose(&[0, 1]);
+        for (now, failed) in [(499, 0), (500, 1)] {
+            parts.clock.advance_to(ms(now));
+            queues.get_mut(id).unwrap().wake(None, &parts.reach(), &mut out);
+            assert_eq!(errors(&out), vec![Some(OpError::NoQuorum { needed: 2, available: 1 }); failed]);
+        }
     }
 }

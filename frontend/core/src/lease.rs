@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use tercet_common::message::LeaseRequest;
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::{PartitionId, Promise, ReplicaRequest};
+use tercet_common::{Incarnation, PartitionId, Promise};
 
-use super::{Core, Group, WorkerIx};
+use crate::Group;
+use crate::partition::Partition;
+use crate::read_index::Reports;
 
 /// The divisor for a lease's safety margin: this fraction of its length is left unused, since a worker's
 /// clock may run faster.
@@ -23,7 +25,11 @@ pub type LeaseClock = Box<dyn Fn() -> Duration + Send>;
 
 /// A core's settings for read leases, and the time of its next renewal. The grants are kept with the workers'
 /// reports.
+///
+/// Invariant: a lease covers a partition only while a quorum of its replicas, and one of the log's, have granted it
+/// under this frontend's promises in a stable epoch.
 pub(super) struct Lease {
+    holder: Incarnation,
     length: Duration,
     clock: LeaseClock,
     /// The partition of the transaction log and its replicas, which must have granted the lease too. Another
@@ -33,6 +39,16 @@ pub(super) struct Lease {
 }
 
 impl Lease {
+    /// Returns `None` if the length is zero, which turns leases off.
+    pub(super) fn new(
+        holder: Incarnation,
+        length: Duration,
+        clock: LeaseClock,
+        log: Option<(PartitionId, Group)>,
+    ) -> Option<Self> {
+        (!length.is_zero()).then_some(Self { holder, length, clock, log, renew_at: Duration::ZERO })
+    }
+
     pub(super) fn now(&self) -> Duration {
         (self.clock)()
     }
@@ -55,83 +71,85 @@ impl Lease {
             group.clone_from(next);
         }
     }
-}
 
-impl Core {
-    /// Makes this core ask for read leases of this length, unless it is zero. Call it before the first event.
-    /// [`Self::reconfigure`] must be told of the log's partition, even if another core serves it.
-    pub fn use_leases(&mut self, length: Duration, clock: LeaseClock, log: Option<(PartitionId, Group)>) {
-        self.lease = (!length.is_zero()).then_some(Lease { length, clock, log, renew_at: Duration::ZERO });
-    }
-
-    /// Stops using leases for good. Returns the request that gives them back, which may go to the workers
-    /// once all cores of this incarnation have stopped.
-    pub fn stop_leases(&mut self) -> Option<ReplicaRequest> {
-        let lease = self.lease.as_ref().map(|_| LeaseRequest { holder: self.me, length: Duration::ZERO })?;
-        if !mutants::on(Mutant::LeaseAfterReturn) {
-            self.lease = None;
+    /// Notes that a read wants the lease, and returns whether it is time to renew it.
+    pub(super) fn renews(&mut self, now: Duration) -> bool {
+        let is_due = now >= self.renew_at;
+        if is_due {
+            self.renew_at = now + self.length / RENEWALS;
         }
-        Some(ReplicaRequest::Promises { since: 0, lease: Some(lease) })
+        is_due
     }
 
     /// Returns the request for a lease to send with the next question for promises, or `None` unless a read
     /// has wanted a lease lately.
-    pub(super) fn lease_request(&self, now: Duration) -> Option<LeaseRequest> {
-        let lease = self.lease.as_ref().filter(|lease| now < lease.renew_at)?;
-        Some(LeaseRequest { holder: self.me, length: lease.length })
+    pub(super) fn request(&self, now: Duration) -> Option<LeaseRequest> {
+        (now < self.renew_at).then_some(LeaseRequest { holder: self.holder, length: self.length })
     }
 
-    /// Whether a lease proves that no other frontend has taken the partition or the log over.
-    pub fn is_leased(&self, id: PartitionId) -> bool {
-        self.lease.as_ref().is_some_and(|lease| self.is_leased_at(id, lease.now()))
-    }
-
-    /// Whether a lease covers a read in this partition, like [`Self::is_leased`]. Call it after the read has
-    /// taken its value. It also renews the lease if that is due, and counts the result for the metrics.
-    pub(super) fn read_under_lease(&mut self, id: PartitionId) -> bool {
-        let Some(lease) = &mut self.lease else { return false };
-        let now = lease.now();
-        if now >= lease.renew_at {
-            lease.renew_at = now + lease.length / RENEWALS;
-            for worker in 0..self.names.len() as WorkerIx {
-                self.ask_promises(worker, None);
-            }
-        }
-        let is_leased = self.is_leased_at(id, now);
-        self.out.counts.lease_held += u64::from(is_leased);
-        self.out.counts.lease_missed += u64::from(!is_leased);
-        is_leased
-    }
-
-    fn is_leased_at(&self, id: PartitionId, now: Duration) -> bool {
-        let (Some(lease), Some(partition)) = (&self.lease, self.partition(id)) else { return false };
-        let has_log = |(log, group): &(PartitionId, Group)| {
-            let is_own =
-                |promise: Promise| promise.epoch == group.epoch && promise.term.incarnation == self.me;
-            self.is_granted(*log, group, now, is_own) || mutants::on(Mutant::LeaseWithoutLog)
-        };
-        let Some(owned) = partition.promise() else { return false };
-        self.is_granted(id, &partition.group, now, |promise| promise == owned)
-            && lease.log.as_ref().is_none_or(has_log)
-    }
-
-    /// Whether a quorum has granted a lease that still lasts, each while it held one of this frontend's promises.
-    fn is_granted(
+    /// Whether the lease proves that no other frontend has taken the partition or the log over.
+    pub(super) fn covers(
         &self,
         id: PartitionId,
-        group: &Group,
+        partition: &Partition,
+        reports: &Reports,
         now: Duration,
-        is_own: impl Fn(Promise) -> bool,
     ) -> bool {
-        let grants = |worker| {
-            self.read_index.grant(worker, id).is_some_and(|(promise, end)| {
-                (is_own(promise) || mutants::on(Mutant::LeaseUnpromised))
-                    && (now < end || mutants::on(Mutant::ReadPastLease))
-            })
+        let has_log = |(log, group): &(PartitionId, Group)| {
+            let is_own =
+                |promise: Promise| promise.epoch == group.epoch && promise.term.incarnation == self.holder;
+            is_granted(*log, group, reports, now, is_own) || mutants::on(Mutant::LeaseWithoutLog)
         };
-        if mutants::on(Mutant::LeaseOfOne) {
-            return group.everyone().into_iter().any(grants);
-        }
-        (!group.is_joint() || mutants::on(Mutant::LeaseWhileJoint)) && group.is_quorum(grants)
+        let Some(owned) = partition.ownership.promise() else { return false };
+        is_granted(id, &partition.group, reports, now, |promise| promise == owned)
+            && self.log.as_ref().is_none_or(has_log)
+    }
+}
+
+/// Whether a quorum has granted a lease that still lasts, each while it held one of this frontend's promises.
+fn is_granted(
+    id: PartitionId,
+    group: &Group,
+    reports: &Reports,
+    now: Duration,
+    is_own: impl Fn(Promise) -> bool,
+) -> bool {
+    let grants = |worker| {
+        reports.grant(worker, id).is_some_and(|(promise, end)| {
+            (is_own(promise) || mutants::on(Mutant::LeaseUnpromised))
+                && (now < end || mutants::on(Mutant::ReadPastLease))
+        })
+    };
+    if mutants::on(Mutant::LeaseOfOne) {
+        return group.everyone().into_iter().any(grants);
+    }
+    (!group.is_joint() || mutants::on(Mutant::LeaseWhileJoint)) && group.is_quorum(grants)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::parts::{ME, Parts, key, ms, promise, report, rival};
+
+    #[test]
+    fn a_lease_needs_a_quorum_of_grants_under_the_owners_promise_and_ends_early() {
+        let (parts, id, mut reports) = (Parts::owned(), key("k").partition(), Reports::default());
+        let lease = Lease::new(ME, ms(100), Box::new(|| ms(0)), None).unwrap();
+        let end = lease.end(ms(10), ms(1_000));
+        reports.update(0, report(promise()), end);
+        reports.update(1, report(rival(2)), end);
+        assert!(!lease.covers(id, &parts.partitions[id], &reports, ms(10)));
+        reports.update(2, report(promise()), end);
+        assert_eq!(
+            [99, 100].map(|now| lease.covers(id, &parts.partitions[id], &reports, ms(now))),
+            [true, false]
+        );
+    }
+
+    #[test]
+    fn a_lease_is_requested_only_while_reads_come() {
+        let mut lease = Lease::new(ME, ms(100), Box::new(|| ms(0)), None).unwrap();
+        assert_eq!([0, 24].map(|now| lease.renews(ms(now))), [true, false]);
+        assert_eq!([24, 25].map(|now| lease.request(ms(now)).is_some()), [true, false]);
     }
 }

@@ -1,19 +1,17 @@
 //! The core's part in values that lie in pages (`tercet_common::pages`): it asks the shell to write
-//! pages before a root is put, carries the reads and puts of single pages, and seals keys for
+//! pages before a root is put, and has updates of its own that put single pages and seal keys for
 //! sweeps.
 
 use std::sync::Arc;
 
-use tercet_common::mutants::{self, Mutant};
 use tercet_common::value::Open;
-use tercet_common::{Content, Database, Key, Row, UnixMillis};
+use tercet_common::{Content, Key, Row, UnixMillis};
 
-use super::key_queue::{Origin, Queued};
-use super::op::{Change, OpError, ReadLevel, ReadOp, Update, WriteOp, Written};
-use super::{Core, FlushDone, Moved, ReadDone, TransferId};
+use crate::TransferId;
+use crate::op::{Change, OpError, Update, WriteOp, Written};
 
 /// A large value that the shell must write as pages, away from the core's lock. It
-/// then calls [`Core::packed`] exactly once.
+/// then calls [`crate::Core::packed`] exactly once.
 pub struct Packing {
     pub key: Key,
     pub open: Arc<Open>,
@@ -34,7 +32,7 @@ struct Internal<D> {
     done: D,
 }
 
-enum Kind {
+pub(super) enum Kind {
     Put(Content),
     Seal,
     /// Moves a collection from a body into pages.
@@ -73,73 +71,12 @@ impl<D: FnOnce(Result<Content, OpError>) + Send> Update for Internal<D> {
     }
 }
 
-impl Core {
-    /// Reports the result of a [`Packing`], and resumes its waiter.
-    ///
-    /// `packed` is the open value with its root, whose expiry is ignored, or `None` after a transient
-    /// failure. Quarantined content says that the value is damaged: a put stores that content, and a commit
-    /// fails.
-    pub fn packed(&mut self, waiter: Waiter, packed: Option<Content>) {
-        match waiter {
-            Waiter::Put(id) => self.moved(id, packed.map_or(Moved::Stalled, Moved::Packed)),
-            Waiter::Commit(done) => {
-                self.out.internal_operations += 1;
-                let done = Box::new(move |_| done(packed));
-                self.out.completions.push(super::Completion::Rewrite { done, result: Ok(()) });
-            }
-        }
-    }
-
-    pub fn read_page(&mut self, key: Key, done: ReadDone) {
-        self.out.internal_operations += 1;
-        let op = ReadOp { key, level: ReadLevel::Quorum, whole: true, done };
-        self.ask_replicas(op, self.now, self.now + self.tuning.request_timeout);
-    }
-
-    /// Stores a page, or deletes it with a tombstone.
-    pub fn put_page(&mut self, key: Key, content: Content, done: FlushDone) {
-        let put = self.internal(key, Kind::Put(content), |result| done(result.map(drop)));
-        self.enqueue(put);
-    }
-
-    /// Finds the key's stored version, expired or not, and makes sure that no version from before this call
-    /// can outrank it. Success also proves that this frontend still owns the partition.
-    ///
-    /// The call fails with [`OpError::Busy`] rather than put a pinned key, whose ballots matter to the
-    /// transactions.
-    pub fn seal(&mut self, key: Key, done: impl FnOnce(Result<Content, OpError>) + Send + 'static) {
-        let seal = self.internal(key, Kind::Seal, done);
-        self.enqueue_past_pin(seal);
-    }
-
-    /// Whether a base was chosen in the partition's present term, so that no earlier put can outrank it. An
-    /// uncertain put would have ended that term.
-    pub(super) fn is_sealed(&self, key: &Key, origin: Origin) -> bool {
-        let promise = self.partition(key.partition()).and_then(|partition| partition.promise());
-        matches!(origin, Origin::Replicas { chosen: true, ballot, .. }
-            if Some(ballot.promise()) == promise || mutants::on(Mutant::SweepUnsealed))
-    }
-
-    /// Caches a collection that was decoded from a body for a read, and returns the row with it. Unless the
-    /// key is in use or belongs to the log, this also starts to move the collection into pages.
-    pub fn keep_open(&mut self, row: &Row, open: Arc<Open>) -> Arc<Row> {
-        let kept = self.opened.keep(row, open);
-        if !self.is_in_use(&row.key) && row.key.database() != Database::LOG_PARTS {
-            let convert = self.internal(row.key.clone(), Kind::Convert, drop);
-            self.enqueue(convert);
-        }
-        kept
-    }
-
-    fn internal(
-        &mut self,
-        key: Key,
-        kind: Kind,
-        done: impl FnOnce(Result<Content, OpError>) + Send + 'static,
-    ) -> Queued {
-        self.out.internal_operations += 1;
-        let blind = matches!(kind, Kind::Put(_));
-        let update = Box::new(Internal { kind, seen: Content::Tombstone, done });
-        Queued::write(WriteOp { key, blind, update }, self.now, self.now + self.tuning.request_timeout)
-    }
+/// Makes the write for one of the core's own updates.
+pub(super) fn write(
+    key: Key,
+    kind: Kind,
+    done: impl FnOnce(Result<Content, OpError>) + Send + 'static,
+) -> WriteOp {
+    let blind = matches!(kind, Kind::Put(_));
+    WriteOp { key, blind, update: Box::new(Internal { kind, seen: Content::Tombstone, done }) }
 }

@@ -1,450 +1,374 @@
-//! The ownership of partitions: take-overs and their retries.
+//! A core's partitions, and the rule for when a put may begin in one.
 //!
-//! Before a frontend puts to a partition, it sends a prepare with a new term to the replicas, and owns the
-//! partition once a quorum has promised that term. Key queues and flushes wait meanwhile. A failed take-over
-//! is retried after a growing pause with jitter, so that two frontends cannot outbid each other for ever. The
-//! rules: `docs/protocol/writes.md#take-over`.
+//! A put needs the partition's `ownership`, and waits while a `flush` or a ring change holds new puts back.
+//!
+//! If the owner has put nothing since its last flush, another flush has nothing to delete, and needs no flush
+//! ballot. It only waits for a read-index check, which proves that no other frontend has written there. If
+//! that check fails, an ordinary flush runs. The rules: `docs/protocol/deletion.md#flushes`.
 
 mod flush;
+pub(super) mod ownership;
 
 use std::collections::BTreeSet;
+use std::ops::Index;
 use std::time::Duration;
 
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{
-    Ballot, Incarnation, PartitionId, Promise, Refusal, ReplicaReply, ReplicaRequest, Term, VectorClock,
+    Ballot, Epoch, Incarnation, Key, PartitionId, Promise, Refusal, ReplicaReply, VectorClock,
 };
-use tercet_ring::quorum::QuorumTracker;
 
-use self::flush::Flush;
-use super::arena::Id;
-use super::empty_flush::Emptied;
-use super::filter::Filter;
-use super::group::Group;
-use super::in_doubt::InDoubtWrites;
-use super::timer::Timer;
-use super::{Answer, Core, Replicas, Target, WorkerIx};
+use self::flush::Flusher;
+use self::ownership::{Jitter, Ownership, Verdict};
+use crate::arena::Id;
+use crate::calls::Answer;
+use crate::in_doubt::InDoubtWrites;
+use crate::op::OpError;
+use crate::sequence::Sequence;
+use crate::workers::Workers;
+use crate::{FlushDone, Group, Outbox, Replicas, Tuning, WorkerIx};
 
-/// The most entries in a put's clock, which every row stores. More arise only if frontends restart
-/// many times between two comparisons.
-pub(super) const PUT_CLOCK_ENTRIES_MAX: usize = 32;
+/// The promise and the generation under which the owner has learned a version. If either changes, that knowledge is
+/// void: another owner or a flush may have intervened.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Stamp {
+    pub(super) promise: Promise,
+    pub(super) generation: u64,
+}
 
-/// How often in a row an owner that was outbid takes the partition back at once. After that it backs
-/// off, or two frontends could outbid each other for ever.
-const PROMPT_RETAKES_MAX: u32 = 3;
+/// The next action that a partition asks of its core.
+#[derive(PartialEq, Debug)]
+pub(super) enum Step {
+    /// Send a prepare to the available replicas.
+    Prepare { promise: Promise, round: u32 },
+    /// Try the take-over or the flush again after [a pause](Partitions::pause).
+    Pause,
+    /// Take the partition over with a term above this promise.
+    Retake(Promise),
+    /// A new term has begun. If `is_blank`, its quorum has never stored anything in the partition.
+    Owned { is_blank: bool },
+    /// Send the flush ballot to these replicas. Unless `is_complete`, others have to be tried after a pause.
+    SendFlush { to: Replicas, round: u32, version: (Ballot, VectorClock), is_complete: bool },
+    /// Check the flush's deadline again later.
+    WatchFlush,
+    /// Call [`Partition::end_flush`] with this result.
+    EndFlush(Result<(), OpError>),
+}
 
 /// A core's state for one partition that it owns or may take over.
+///
+/// Invariant: the owner's promise is of the group's epoch. A flush ballot is made only while no put is under way, and
+/// `generation` rises whenever a version that the owner knows may have become outdated without a put of its own.
 pub(super) struct Partition {
+    /// The partition's replicas. Only [`Self::enter`] may change them.
     pub(super) group: Group,
-    /// The versions that the owner has seen: the clock of the highest version that a replica reported at the
-    /// take-over, and those of minority versions met since.
-    pub(super) context: VectorClock,
-    /// The highest term that this frontend has seen for the partition, in any epoch. The next take-over bids
-    /// above it. Within an epoch that is necessary, or replicas that have promised a rival would refuse.
-    seen: Term,
-    /// The last term in which this frontend owned the partition.
-    owned_in: Term,
-    /// Whether another frontend's term above `owned_in` has been seen since the last take-over.
-    had_rival: bool,
-    /// Whether this frontend owns the partition, or is taking it over. The promise in it is of the group's
-    /// epoch, and names this frontend.
-    ownership: Ownership,
-    /// The key queues that wait for ownership or for the end of a flush. Each of them is in the phase
-    /// `Waiting`.
-    pub(super) waiting: BTreeSet<Id>,
+    pub(super) ownership: Ownership,
+    pub(super) flusher: Flusher,
+    pub(super) in_doubt: InDoubtWrites,
+    /// The key queues that wait for ownership or for the end of a flush. Each of them is in the phase `Waiting`.
+    waiting: BTreeSet<Id>,
     /// The number of the partition's key queues with a put under way. A flush waits until there are none.
-    pub(super) puts: usize,
-    /// The number of puts that this core has ever started in the partition. If it has not changed since a
-    /// flush, this owner has written nothing there.
-    pub(super) puts_begun: u64,
-    /// The replicas that have answered the current term's prepare.
-    promised: Replicas,
-    flush: Option<Flush>,
+    puts: usize,
     /// The end of the hold for a ring change, if there is one. No new put begins before then, unless the hold
     /// is released.
-    pub(super) held_until: Option<Duration>,
-    /// The number of the current prepare, by which answers to earlier prepares are recognized.
-    round: u32,
-    /// The number of the current flush ballot's round, by which answers to earlier flushes are recognized.
-    flush_round: u32,
-    /// The number of take-overs that have failed in a row, which sets the pause before the next one.
-    attempts: u32,
-    /// The number of terms that were lost to rival frontends since an operation last succeeded.
-    pub(super) outbid: u32,
-    /// The time before which no take-over or flush is retried. A timer for any other time belongs to a
-    /// cancelled pause.
-    paused_until: Option<Duration>,
+    held_until: Option<Duration>,
     /// A counter that rises with every take-over, flush and new epoch. Versions that were cached under an
     /// earlier generation are invalid.
     generation: u64,
-    pub(super) emptied: Option<Emptied>,
-    pub(super) filter: Filter,
-    pub(super) in_doubt: InDoubtWrites,
-}
-
-enum Ownership {
-    None,
-    /// A prepare has been sent, and waits for a quorum of promises. `rival` is set once a replica refuses
-    /// because of a higher term.
-    Preparing {
-        promise: Promise,
-        tracker: QuorumTracker,
-        rival: bool,
-        /// Whether none of the replicas that have promised so far has ever stored anything of the partition.
-        is_blank: bool,
-        /// The ballot of the version whose clock is the partition's `context` so far.
-        adopted: Ballot,
-    },
-    Owned {
-        promise: Promise,
-    },
+    /// The promise of this owner's last chosen flush, unless it has begun a put since.
+    emptied_under: Option<Promise>,
 }
 
 impl Partition {
-    pub(super) fn new(group: Group) -> Self {
+    fn new(me: Incarnation, group: Group) -> Self {
         Self {
             group,
-            context: VectorClock::new(),
-            seen: Term::default(),
-            owned_in: Term::default(),
-            had_rival: false,
-            ownership: Ownership::None,
+            ownership: Ownership::new(me),
+            flusher: Flusher::default(),
+            in_doubt: InDoubtWrites::new(),
             waiting: BTreeSet::new(),
             puts: 0,
-            puts_begun: 0,
-            promised: Replicas::new(),
-            flush: None,
             held_until: None,
-            round: 0,
-            flush_round: 0,
-            attempts: 0,
-            outbid: 0,
-            paused_until: None,
             generation: 0,
-            emptied: None,
-            filter: Filter::default(),
-            in_doubt: InDoubtWrites::new(),
+            emptied_under: None,
         }
-    }
-
-    /// The promise under which this frontend owns the partition, or `None` if it does not own it.
-    pub(super) fn promise(&self) -> Option<Promise> {
-        match self.ownership {
-            Ownership::Owned { promise } => Some(promise),
-            _ => None,
-        }
-    }
-
-    /// The promise under which a new put may begin. `None` if the partition is not owned, or while a flush or
-    /// a ring change holds new puts back.
-    pub(super) fn open_promise(&self) -> Option<Promise> {
-        let flushes = self.flush.is_some() && !mutants::on(Mutant::FlushWithoutHold);
-        self.promise().filter(|_| !flushes && self.held_until.is_none())
-    }
-
-    /// Enters a new epoch, which voids the term and cached versions and ends any hold. Returns
-    /// whether the partition was owned or being taken over.
-    pub(super) fn enter(&mut self, group: Group) -> bool {
-        self.group = group;
-        self.generation += 1;
-        self.attempts = 0;
-        self.held_until = None;
-        let before = std::mem::replace(&mut self.ownership, Ownership::None);
-        !matches!(before, Ownership::None) || self.flush.is_some() || self.paused_until.is_some()
-    }
-
-    pub(super) fn awaits_prepare(&self, round: u32) -> bool {
-        self.round == round && matches!(self.ownership, Ownership::Preparing { .. })
-    }
-
-    pub(super) fn awaits_flush(&self, round: u32) -> bool {
-        self.flush_round == round && self.is_flush_sent()
-    }
-
-    pub(super) fn has_promised(&self, worker: WorkerIx) -> bool {
-        self.promised.contains(&worker)
     }
 
     pub(super) fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// Returns the vector clock for the owner's put with this seq: its context plus the put's dot, cut to the
-    /// limit on entries.
-    pub(super) fn put_clock(&self, owner: Incarnation, seq: u64) -> VectorClock {
-        let mut clock = self.context.with_dot(owner, seq);
-        clock.cut(PUT_CLOCK_ENTRIES_MAX, owner);
-        clock
+    /// The partition's present stamp, or `None` if it is not owned.
+    pub(super) fn owned(&self) -> Option<Stamp> {
+        Some(Stamp { promise: self.ownership.promise()?, generation: self.generation })
     }
 
-    pub(super) fn waiting(&self) -> usize {
-        self.waiting.len()
+    /// The stamp under which a new put may begin. `None` if the partition is not owned, or while a flush or
+    /// a ring change holds new puts back.
+    pub(super) fn open(&self) -> Option<Stamp> {
+        let flushes = self.flusher.is_flushing() && !mutants::on(Mutant::FlushWithoutHold);
+        self.owned().filter(|_| !flushes && self.held_until.is_none())
+    }
+
+    /// The [open](Self::open) stamp, if this owner has written nothing since its last flush.
+    pub(super) fn empty_under(&self) -> Option<Stamp> {
+        self.open().filter(|stamp| self.emptied_under == Some(stamp.promise))
+    }
+
+    /// Whether no put and no flush ballot is under way.
+    pub(super) fn is_drained(&self) -> bool {
+        self.puts == 0 && self.flusher.ballot().is_none()
     }
 
     /// Whether any operation waits for ownership.
-    fn is_wanted(&self) -> bool {
-        self.flush.is_some() || !self.waiting.is_empty()
+    pub(super) fn is_wanted(&self) -> bool {
+        self.flusher.is_flushing() || !self.waiting.is_empty()
     }
 
-    /// Returns an upper bound on the promises under which this frontend has put anything to the partition.
-    pub(super) fn highest_promise(&self) -> Promise {
-        Promise { epoch: self.group.epoch, term: self.seen }
+    /// The key queues that wait for the partition.
+    pub(super) fn waiting(&self) -> &BTreeSet<Id> {
+        &self.waiting
     }
 
-    pub(super) fn saw(&mut self, promise: Promise) {
-        self.seen = self.seen.max(promise.term);
-        self.had_rival |=
-            promise.term > self.owned_in && promise.term.incarnation != self.owned_in.incarnation;
-    }
-}
-
-impl Core {
     /// Puts a key queue to sleep until the partition is owned and not being flushed.
-    pub(super) fn wait_for_partition(&mut self, id: PartitionId, queue: Id) {
-        if let Some(partition) = self.partition_mut(id) {
-            partition.waiting.insert(queue);
-        }
-        self.ensure_owned(id);
+    pub(super) fn wait(&mut self, queue: Id, workers: &Workers) -> Option<Step> {
+        self.waiting.insert(queue);
+        self.ensure_owned(workers)
     }
 
-    pub(super) fn stop_waiting(&mut self, id: PartitionId, queue: Id) {
-        if let Some(partition) = self.partition_mut(id) {
-            partition.waiting.remove(&queue);
-        }
+    pub(super) fn stop_waiting(&mut self, queue: Id) {
+        self.waiting.remove(&queue);
     }
 
-    pub(super) fn ensure_owned(&mut self, id: PartitionId) {
-        let may_try = |p: &Partition| matches!(p.ownership, Ownership::None) && p.paused_until.is_none();
-        if self.partition(id).is_some_and(may_try) {
-            self.prepare(id);
-        }
+    pub(super) fn wake_all(&mut self) -> BTreeSet<Id> {
+        std::mem::take(&mut self.waiting)
+    }
+
+    /// Starts a take-over at once, unless the partition is owned or being taken over.
+    pub(super) fn take_over(&mut self, workers: &Workers) -> Option<Step> {
+        self.ownership.bid(&self.group, workers)
+    }
+
+    /// Starts a take-over like [`Self::take_over`], but not during the pause after a failed attempt.
+    pub(super) fn ensure_owned(&mut self, workers: &Workers) -> Option<Step> {
+        if self.ownership.is_paused() { None } else { self.take_over(workers) }
     }
 
     /// Takes the partition over again with a term above the promise `over`, after a refusal or to fence an
-    /// uncertain put. A higher term that is already held is enough, unless it has been overtaken too, so that
-    /// late refusals do not each cost a take-over.
-    pub(super) fn retake(&mut self, id: PartitionId, over: Promise) {
-        let Some(partition) = self.partition_mut(id) else { return };
-        if let Ownership::Owned { promise } = partition.ownership
-            && (promise <= over || promise.term < partition.seen)
-        {
-            partition.ownership = Ownership::None;
-            partition.outbid += u32::from(promise.term < partition.seen);
-            if partition.outbid > PROMPT_RETAKES_MAX {
-                partition.attempts = partition.outbid - PROMPT_RETAKES_MAX;
-                return self.retry_partition(id);
-            }
-        }
-        self.ensure_owned(id);
-    }
-
-    /// Starts a take-over at once, unless the partition is owned or being taken over. The pause after a
-    /// failed attempt is not waited for.
-    pub fn take_over(&mut self, id: PartitionId) {
-        if self.partition(id).is_some_and(|p| matches!(p.ownership, Ownership::None)) {
-            self.prepare(id);
-        }
-    }
-
-    /// The replicas that have not answered the present term's prepare.
-    pub fn unpromised(&self, id: PartitionId) -> impl Iterator<Item = WorkerIx> {
-        let has_promised = move |worker| self.partition(id).is_some_and(|p| p.has_promised(worker));
-        self.replicas(id).into_iter().filter(move |worker| !has_promised(*worker))
-    }
-
-    /// Prunes earlier owners from the vector clocks of the partition's future puts. Call it when a comparison
-    /// that ran entirely under `promise` has found the replicas equal.
-    pub fn passed(&mut self, id: PartitionId, promise: Promise) {
-        if let Some(partition) = self.partition_mut(id).filter(|p| p.promise() == Some(promise)) {
-            partition.context = VectorClock::new();
-        }
-    }
-
-    /// Resumes the flush and the key queues that wait for the partition.
-    pub(super) fn go_on(&mut self, id: PartitionId) {
-        self.drive_flush(id);
-        self.wake_waiting(id);
-    }
-
-    /// Starts a take-over: sends a prepare with a term above all that were seen to the partition's replicas.
-    /// If no quorum is reachable, it only schedules a retry.
-    fn prepare(&mut self, id: PartitionId) {
-        if !self.is_reachable(id) {
-            if let Some(partition) = self.partition_mut(id) {
-                partition.attempts += 1;
-            }
-            return self.retry_partition(id);
-        }
-        let me = self.me;
-        let Some(partition) = self.partition_mut(id) else { return };
-        let term = Term { n: partition.seen.n + 1, incarnation: me };
-        let promise = Promise { epoch: partition.group.epoch, term };
-        partition.seen = term;
-        partition.round += 1;
-        partition.promised.clear();
-        // Start from an empty context, so that pruned entries stay pruned. The quorum reports all
-        // that is chosen.
-        partition.context = VectorClock::new();
-        let round = partition.round;
-        let mut tracker = partition.group.tracker();
-        for worker in self.replicas(id) {
-            if !self.call(
-                worker,
-                Target::Prepare(id, round),
-                ReplicaRequest::Prepare { partition: id, promise },
-            ) {
-                tracker.fail(worker);
-            }
-        }
-        if let Some(partition) = self.partition_mut(id) {
-            partition.ownership = Ownership::Preparing {
-                promise,
-                tracker,
-                rival: false,
-                is_blank: true,
-                adopted: Ballot::ZERO,
-            };
-        }
-    }
-
-    pub(super) fn prepare_answer(&mut self, id: PartitionId, round: u32, worker: WorkerIx, answer: Answer) {
-        let Some(partition) = self.partition_mut(id) else { return };
-        let rivals = match &answer {
-            Answer::Reply(ReplicaReply::Refused(Refusal::Promise { promised })) => Some(*promised),
-            // A replica that was repaired may hold what a quorum has chosen in a term that it never
-            // promised.
-            Answer::Reply(ReplicaReply::Prepared { highest, .. }) => Some(highest.promise()),
-            Answer::Reply(_) | Answer::Lost => None,
-        };
-        if let Some(rivals) = rivals {
-            partition.saw(rivals);
-        }
-        if partition.round != round {
-            return;
-        }
-        if matches!(answer, Answer::Reply(ReplicaReply::Prepared { .. })) {
-            partition.promised.push(worker);
-        }
-        let Ownership::Preparing { promise, tracker, rival, is_blank, adopted } = &mut partition.ownership
-        else {
-            return;
-        };
-        let promise = *promise;
-        let outranked = match &answer {
-            Answer::Reply(ReplicaReply::Refused(Refusal::Promise { .. })) => true,
-            _ => rivals.is_some_and(|rivals| rivals > promise),
-        };
-        *rival |= outranked;
-        let rival = *rival;
-        match answer {
-            Answer::Reply(ReplicaReply::Prepared { vector, highest }) if !outranked => {
-                *is_blank &= highest == Ballot::ZERO;
-                tracker.ack(worker);
-                // The highest version's writer had seen all that was chosen below it. A lower vector, such as
-                // that of a worker which returns to the partition, would only bring pruned entries back.
-                // Late answers are left out: they may cover puts of a higher term, which this one must not
-                // claim to have seen.
-                partition.context.follow_report(adopted, highest, &vector);
-            }
-            Answer::Reply(_) | Answer::Lost => tracker.fail(worker),
-        }
-        if tracker.reached() {
-            let is_blank = *is_blank;
-            partition.ownership = Ownership::Owned { promise };
-            partition.generation += 1;
-            partition.attempts = 0;
-            partition.owned_in = promise.term;
-            if is_blank {
-                partition.in_doubt.found_blank(promise.epoch);
-            }
-            let had_rival = std::mem::take(&mut partition.had_rival);
-            self.out.side_effects.had_rival |= had_rival;
-            self.out.counts.takeovers += 1;
-            self.reset_filter(id, is_blank);
-            self.go_on(id);
-        } else if tracker.unreachable() {
-            partition.ownership = Ownership::None;
-            partition.attempts += 1;
-            let (attempts, wanted) = (partition.attempts, partition.is_wanted());
-            self.out.counts.takeovers_failed += 1;
-            match rival {
-                // The first attempt simply did not know the current term. Retry at once.
-                true if attempts == 1 => self.prepare(id),
-                // Another frontend is using the partition and this one is not, so leave it there.
-                true if !wanted => self.leave_unwanted(id),
-                _ => self.retry_partition(id),
-            }
-        }
+    /// uncertain put. A higher term that is already held is enough, unless it has been overtaken too.
+    pub(super) fn retake(&mut self, over: Promise, workers: &Workers) -> Option<Step> {
+        if self.ownership.give_up(over) { Some(Step::Pause) } else { self.ensure_owned(workers) }
     }
 
     /// Abandons a take-over that no operation waits for, and resets its backoff, which could otherwise use up
     /// the next operation's deadline.
-    pub(super) fn leave_unwanted(&mut self, id: PartitionId) {
-        let idle = |p: &&mut Partition| matches!(p.ownership, Ownership::None) && !p.is_wanted();
-        if let Some(partition) = self.partition_mut(id).filter(idle) {
-            partition.attempts = 0;
-            partition.paused_until = None;
+    pub(super) fn leave_unwanted(&mut self) {
+        if !self.is_wanted() {
+            self.ownership.reset_backoff();
         }
     }
 
-    /// Schedules the next attempt of the partition's take-over or flush. The pause grows with each failure,
-    /// and has jitter so that rival frontends do not retry at the same moment.
-    fn retry_partition(&mut self, id: PartitionId) {
-        let Some(partition) = self.partition(id) else { return };
-        if partition.paused_until.is_some() {
-            return;
-        }
-        // With its jitter, the pause leaves half of an operation's time for the take-over.
-        let delay = self.resend_delay(partition.attempts).min(self.tuning.request_timeout / 4);
-        let until = self.now + delay + self.jitter(delay);
-        self.timers.set(until, Timer::Partition(id));
-        if let Some(partition) = self.partition_mut(id) {
-            partition.paused_until = Some(until);
-        }
-    }
-
-    pub(super) fn partition_timer(&mut self, id: PartitionId) {
-        let now = self.now;
-        let Some(partition) = self.partition_mut(id) else { return };
-        if partition.paused_until.take_if(|until| now >= *until).is_none() {
-            return;
-        }
-        if partition.is_wanted() || self.is_reachable(id) {
-            self.ensure_owned(id);
-            self.drive_flush(id);
-        }
-    }
-
-    /// Resumes the partitions of a worker that is available again.
-    pub(super) fn wake_partitions_of(&mut self, worker: WorkerIx) {
-        for id in PartitionId::all().take(self.partitions.len()) {
-            if self.partition(id).is_some_and(|p| !p.waiting.is_empty() && p.group.contains(worker)) {
-                self.ensure_owned(id);
-                if self.partition(id).is_some_and(|p| p.open_promise().is_some()) {
-                    self.wake_waiting(id);
+    pub(super) fn prepare_answered(
+        &mut self,
+        round: u32,
+        worker: WorkerIx,
+        answer: Answer,
+        workers: &Workers,
+        out: &mut Outbox,
+    ) -> Option<Step> {
+        let verdict = self.ownership.answered(round, worker, answer)?;
+        out.counts.takeovers_failed += u64::from(!matches!(verdict, Verdict::Won { .. }));
+        match verdict {
+            Verdict::Won { is_blank, had_rival } => {
+                self.generation += 1;
+                if is_blank {
+                    self.in_doubt.found_blank(self.group.epoch);
                 }
+                out.side_effects.had_rival |= had_rival;
+                out.counts.takeovers += 1;
+                Some(Step::Owned { is_blank })
             }
+            Verdict::TermUnknown => self.take_over(workers),
+            // Another frontend is using the partition and this one is not, so leave it there.
+            Verdict::Outbid if !self.is_wanted() => {
+                self.ownership.reset_backoff();
+                None
+            }
+            Verdict::Outbid | Verdict::Unanswered => Some(Step::Pause),
         }
     }
 
-    fn wake_waiting(&mut self, id: PartitionId) {
-        let Some(partition) = self.partition_mut(id) else { return };
-        for queue in std::mem::take(&mut partition.waiting) {
-            self.advance(queue);
-        }
+    /// Enters a new epoch, which voids the term and cached versions and ends any hold. Returns
+    /// whether the partition was owned or being taken over.
+    pub(super) fn enter(&mut self, group: Group) -> bool {
+        assert!(group.epoch > self.group.epoch, "epochs only rise");
+        (self.group, self.generation, self.held_until) = (group, self.generation + 1, None);
+        self.ownership.void() || self.flusher.is_flushing()
     }
 
-    pub(super) fn put_began(&mut self, id: PartitionId) {
-        if let Some(partition) = self.partition_mut(id) {
-            partition.puts += 1;
-            partition.puts_begun += 1;
-        }
+    /// Holds new puts back for a ring change.
+    pub(super) fn hold(&mut self, until: Duration) {
+        self.held_until = Some(until);
     }
 
-    pub(super) fn put_ended(&mut self, id: PartitionId) {
-        if let Some(partition) = self.partition_mut(id) {
-            partition.puts -= 1;
+    /// Ends a hold that does not last beyond `by`, and returns whether there was one.
+    pub(super) fn release(&mut self, by: Duration) -> bool {
+        self.held_until.take_if(|until| *until <= by).is_some()
+    }
+
+    pub(super) fn put_began(&mut self) {
+        self.puts += 1;
+        self.emptied_under.take_if(|_| !mutants::on(Mutant::FlushSparedAfterPut));
+    }
+
+    /// Records that a put of `key` has ended unacknowledged, and may be stored.
+    pub(super) fn put_abandoned(&mut self, key: &Key) {
+        self.in_doubt.abandoned(key, self.ownership.highest_promise(&self.group));
+    }
+
+    /// Records the end of a put, with any outcome, and goes on with a flush that has waited for it.
+    pub(super) fn put_ended(&mut self, sequence: &mut Sequence, workers: &Workers) -> Option<Step> {
+        self.puts -= 1;
+        self.drive_flush(sequence, workers)
+    }
+
+    /// Sends the flush ballot, or sends it again, if the partition is owned and its puts have ended.
+    pub(super) fn drive_flush(&mut self, sequence: &mut Sequence, workers: &Workers) -> Option<Step> {
+        let is_due = self.flusher.is_flushing() && (self.puts == 0 || mutants::on(Mutant::FlushWithoutHold));
+        let promise = self.ownership.promise().filter(|_| is_due)?;
+        if self.flusher.ballot().is_none() && self.held_until.is_none() {
+            self.flusher.begin(self.ownership.version(promise, sequence.next()), &self.group);
         }
-        self.drive_flush(id);
+        self.flusher.send(workers)
+    }
+
+    pub(super) fn flush_answered(&mut self, round: u32, worker: WorkerIx, answer: Answer) -> Option<Step> {
+        match &answer {
+            Answer::Reply(ReplicaReply::Refused(Refusal::Promise { promised })) => {
+                self.ownership.saw(*promised)
+            }
+            Answer::Reply(ReplicaReply::Refused(Refusal::Superseded { ballot })) => {
+                self.ownership.saw(ballot.promise());
+            }
+            _ => {}
+        }
+        self.flusher.answered(round, worker, answer)
+    }
+
+    /// Ends the flush. Returns the step that has to follow, and the requests that need a flush of their own.
+    pub(super) fn end_flush(
+        &mut self,
+        id: PartitionId,
+        result: &Result<(), OpError>,
+        out: &mut Outbox,
+    ) -> Option<(Option<Step>, Vec<FlushDone>)> {
+        let (chosen, late) = self.flusher.end(id, &self.group, result, out)?;
+        self.generation += 1;
+        if chosen.is_some() {
+            // If the partition was taken over meanwhile, another owner may have written after the flush.
+            self.emptied_under = chosen.filter(|_| self.ownership.promise() == chosen);
+        }
+        // A failed flush ballot may still land, so a new term fences it before the next base is read.
+        Some((result.is_err().then(|| Step::Retake(self.ownership.highest_promise(&self.group))), late))
+    }
+
+    /// Checks the invariants, given the number of the partition's key queues that have a put under way.
+    pub(super) fn check_invariants(&self, puts: usize) {
+        assert_eq!(self.puts, puts);
+        self.ownership.check_invariants(&self.group);
+    }
+}
+
+/// The partitions that a core serves.
+///
+/// Indexing also works for any other partition. That one has no replicas and is never owned, so its operations fail
+/// for want of a quorum.
+pub(super) struct Partitions {
+    /// The served partitions, by index. It is no longer than needed, because the simulation creates thousands of
+    /// cores per second.
+    table: Vec<Option<Partition>>,
+    unserved: Partition,
+    jitter: Jitter,
+}
+
+impl Partitions {
+    pub(super) fn new(me: Incarnation, groups: impl IntoIterator<Item = (PartitionId, Group)>) -> Self {
+        let mut table = Vec::new();
+        for (id, group) in groups {
+            table.resize_with(table.len().max(id.index() + 1), || None);
+            table[id.index()] = Some(Partition::new(me, group));
+        }
+        Self { table, unserved: Partition::new(me, Group::stable(Epoch(0), [])), jitter: Jitter::new(me) }
+    }
+
+    pub(super) fn get(&self, id: PartitionId) -> Option<&Partition> {
+        self.table.get(id.index())?.as_ref()
+    }
+
+    pub(super) fn get_mut(&mut self, id: PartitionId) -> Option<&mut Partition> {
+        self.table.get_mut(id.index())?.as_mut()
+    }
+
+    /// The ids of all partitions up to the last one that is served.
+    pub(super) fn ids(&self) -> impl Iterator<Item = PartitionId> + use<> {
+        PartitionId::all().take(self.table.len())
+    }
+
+    /// Begins the pause before the next attempt of a partition's take-over or flush, unless one is running, and
+    /// returns its length.
+    pub(super) fn pause(&mut self, id: PartitionId, now: Duration, tuning: &Tuning) -> Option<Duration> {
+        self.table.get_mut(id.index())?.as_mut()?.ownership.pause(now, tuning, &mut self.jitter)
+    }
+}
+
+impl Index<PartitionId> for Partitions {
+    type Output = Partition;
+
+    fn index(&self, id: PartitionId) -> &Partition {
+        self.get(id).unwrap_or(&self.unserved)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::parts::{ME, Parts, key, ms, stored, workers};
+
+    #[test]
+    fn a_flush_holds_new_puts_waits_for_the_others_and_leaves_the_partition_empty() {
+        let (mut parts, mut sequence, workers) = (Parts::owned(), Sequence::new(ME), workers());
+        let partition = parts.partition_mut();
+        let before = partition.open().unwrap();
+        partition.put_began();
+        partition.flusher.request(Box::new(drop), ms(0), ms(100));
+        assert_eq!((partition.open(), partition.drive_flush(&mut sequence, &workers)), (None, None));
+        let Some(Step::SendFlush { round, .. }) = partition.put_ended(&mut sequence, &workers) else {
+            panic!()
+        };
+        partition.flush_answered(round, 0, stored());
+        assert_eq!(partition.flush_answered(round, 1, stored()), Some(Step::EndFlush(Ok(()))));
+        partition.end_flush(key("k").partition(), &Ok(()), &mut Outbox::default());
+        assert_eq!(partition.empty_under(), Some(Stamp { generation: before.generation + 1, ..before }));
+        partition.put_began();
+        assert_eq!(partition.empty_under(), None);
+        partition.check_invariants(1);
+    }
+
+    #[test]
+    fn a_hold_ends_with_its_time_or_its_epoch() {
+        let mut parts = Parts::owned();
+        let partition = parts.partition_mut();
+        partition.hold(ms(10));
+        assert!(!partition.release(ms(9)) && partition.open().is_none() && partition.owned().is_some());
+        assert!(partition.release(ms(10)) && partition.open().is_some());
+        partition.hold(ms(20));
+        assert!(partition.enter(Group::stable(Epoch(2), 0..3)));
+        assert!(!partition.release(Duration::MAX) && partition.owned().is_none());
+    }
+
+    #[test]
+    fn a_partition_that_is_not_served_has_no_quorum_and_cannot_be_changed() {
+        let (mut partitions, id) = (Partitions::new(ME, []), key("k").partition());
+        assert!(!partitions[id].group.is_quorum(|_| true) && partitions.get_mut(id).is_none());
     }
 }

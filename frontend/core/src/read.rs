@@ -4,26 +4,60 @@
 //! asked too. Replicas that lack the agreed version are repaired. If no majority holds the highest version, or it
 //! has expired, the read goes to the key's queue, which puts a version before it answers.
 
-use std::sync::Arc;
 use std::time::Duration;
 
+use hashbrown::HashMap;
 use smallvec::SmallVec;
 use tercet_common::message::ReplicaVersion;
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::{Ballot, Key, PartitionId, ReplicaReply, ReplicaRequest, Row};
+use tercet_common::{Ballot, Key, PartitionId, ReplicaReply, Row};
 
-use super::arena::Id;
-use super::key_queue::Queued;
-use super::timer::Timer;
-use super::{Answer, Core, Group, Replicas, Target, WorkerIx};
+use crate::arena::{Arena, Id};
+use crate::calls::Answer;
+use crate::collection_cache::CollectionCache;
+use crate::expired::ExpiryClock;
 use crate::op::{Found, OpError, ReadLevel, ReadOp};
+use crate::reach::Reach;
+use crate::transactions::names;
+use crate::{Completion, Counts, Group, Outbox, Replicas, Tuning, WorkerIx, earlier};
 
-/// A read under way.
+/// A read with the time of its arrival and its deadline, on whichever way it is answered.
+pub(super) struct ReadRequest {
+    pub(super) op: ReadOp,
+    pub(super) since: Duration,
+    pub(super) deadline: Duration,
+}
+
+impl ReadRequest {
+    pub(super) fn new(op: ReadOp, now: Duration, tuning: &Tuning) -> Self {
+        Self { op, since: now, deadline: now + tuning.request_timeout }
+    }
+
+    pub(super) fn complete(
+        self,
+        mut result: Result<Option<Found>, OpError>,
+        opened: &mut CollectionCache,
+        out: &mut Outbox,
+    ) {
+        let Self { op, since, .. } = self;
+        if !op.whole && matches!(result, Ok(None)) && names::is_probe(&op.key) {
+            let done = Box::new(move |_| (op.done)(Ok(None)));
+            return out.completions.push(Completion::Rewrite { done, result: Ok(()) });
+        }
+        if let Ok(Some(found)) = &mut result
+            && let Some(open) = opened.show(&found.row, op.whole)
+        {
+            found.row = open;
+        }
+        out.completions.push(Completion::Read { done: op.done, result, whole: op.whole, since });
+    }
+}
+
+/// A read under way at the replicas.
+///
+/// Invariant: `asked` has at most one entry for each replica, and all are of the present `round`.
 pub(super) struct Read {
-    op: ReadOp,
-    partition: PartitionId,
-    since: Duration,
-    deadline: Duration,
+    request: ReadRequest,
     /// Incremented when the read restarts in a new epoch, so that earlier answers are ignored.
     round: u32,
     asked: SmallVec<[Asked; 3]>,
@@ -32,22 +66,16 @@ pub(super) struct Read {
     owned: Option<u64>,
 }
 
-impl Read {
-    pub(super) fn awaits_quorum(&self, round: u32) -> bool {
-        self.round == round && self.op.level == ReadLevel::Quorum
-    }
-}
-
 struct Asked {
     worker: WorkerIx,
     digest: bool,
     /// Whether the replica had answered this owner's prepare before it was asked.
     promised: bool,
-    state: State,
+    state: Progress,
 }
 
 #[expect(clippy::large_enum_variant, reason = "most of them come to hold the large one")]
-enum State {
+enum Progress {
     Pending,
     Failed,
     Answered(ReplicaVersion),
@@ -56,345 +84,347 @@ enum State {
 /// The conclusion that a read can draw from the replicas' answers so far.
 #[expect(clippy::large_enum_variant, reason = "lives for one call")]
 enum Verdict {
-    /// A majority holds the version `row`, which is `None` if the key has no version or only one below a flush. The
-    /// `stale` replicas need a repair.
-    Agreed { row: Option<Row>, source: WorkerIx, stale: SmallVec<[(WorkerIx, Ballot); 1]> },
+    Agreed(Agreed),
     /// A majority holds this version, but only its digest has come so far.
-    NeedRow { holder: WorkerIx },
+    NeedRow {
+        holder: WorkerIx,
+    },
     /// Enough replicas have answered, but no majority agrees on the highest version.
     Unequal,
     /// Too few replicas have answered for a conclusion.
     Open,
 }
 
-impl Core {
-    pub(super) fn start_read(&mut self, op: ReadOp, since: Duration, deadline: Duration) {
-        let partition = op.key.partition();
-        let id = self.reads.insert(Read {
-            op,
-            partition,
-            since,
-            deadline,
-            round: 0,
-            asked: SmallVec::new(),
-            attempts: 0,
-            owned: None,
-        });
-        self.ask_first(id);
-        self.set_read_timer(id, self.tuning.hedge_after);
+/// A version that a majority holds.
+#[derive(PartialEq, Debug)]
+pub(super) struct Agreed {
+    /// The row, or `None` if the key has no version or only one below a flush.
+    pub(super) row: Option<Row>,
+    pub(super) source: WorkerIx,
+    /// The replicas that need a repair.
+    pub(super) stale: Replicas,
+}
+
+impl Agreed {
+    /// Whether the version has expired. That is answered only once its tombstone is acknowledged, so that no other
+    /// clock revives it.
+    pub(super) fn needs_tombstone(&self, clock: ExpiryClock) -> bool {
+        self.row.as_ref().is_some_and(|row| clock.has_expired(row))
+            && !mutants::on(Mutant::ExpiryWithoutTombstone)
+    }
+}
+
+/// The decisions of a read after an event.
+#[derive(Default, PartialEq, Debug)]
+pub(super) struct Step {
+    /// The replicas to ask, and for each whether its ballot is enough.
+    pub(super) asks: SmallVec<[(WorkerIx, bool); 3]>,
+    /// The delay after which the read's timer has to fire.
+    pub(super) timer: Option<Duration>,
+    pub(super) outcome: Option<Outcome>,
+}
+
+#[derive(PartialEq, Debug)]
+#[expect(clippy::large_enum_variant, reason = "lives for one call")]
+pub(super) enum Outcome {
+    Agreed(Agreed),
+    /// The key's queue takes the read over, and makes the highest version chosen before it answers.
+    Confirm,
+    Unavailable,
+}
+
+impl From<Outcome> for Step {
+    fn from(outcome: Outcome) -> Self {
+        Self { outcome: Some(outcome), ..Self::default() }
+    }
+}
+
+impl Read {
+    pub(super) fn op(&self) -> &ReadOp {
+        &self.request.op
     }
 
-    fn ask_first(&mut self, id: Id) {
-        let Some(read) = self.reads.get(id) else { return };
-        let owned = self.ownership_for(&read.op.key);
-        let Some(group) = self.partition(read.partition).map(|p| &p.group) else { return };
-        let up = |w: WorkerIx| self.is_available(w);
-        let first: Replicas = match read.op.level {
-            ReadLevel::Quorum => self.quorum_to_read(read.partition),
-            ReadLevel::All => group.everyone().into_iter().filter(|w| up(*w)).collect(),
-        };
-        if let Some(read) = self.reads.get_mut(id) {
-            read.owned = owned;
-            if owned.is_some() {
-                self.cacheable.entry(read.op.key.clone()).or_insert(id);
-            }
-        }
-        for (nth, worker) in first.into_iter().enumerate() {
-            // The first is asked for the row, the others for its ballot.
-            self.ask_worker(id, worker, nth > 0);
-        }
+    pub(super) fn into_request(self) -> ReadRequest {
+        self.request
     }
 
-    /// A minimal reachable quorum. Prefers replicas that have answered this owner's prepare, so
-    /// that the result may be cached.
-    fn quorum_to_read(&self, id: PartitionId) -> Replicas {
-        let Some(partition) = self.partition(id) else { return Replicas::new() };
-        let group = &partition.group;
-        let promised = group.smallest_quorum(|w| self.is_available(w) && partition.has_promised(w));
-        match group.is_quorum(|w| promised.contains(&w)) {
-            true => promised,
-            false => self.quorum_in_reach(id),
-        }
+    pub(super) fn round(&self) -> u32 {
+        self.round
     }
 
-    /// Restarts a partition's reads after its epoch has changed.
-    pub(super) fn restart_reads(&mut self, partition: PartitionId) {
-        let of_partition = self.reads.iter().filter(|(_, read)| read.partition == partition);
-        let reads: Vec<Id> = of_partition.map(|(id, _)| id).collect();
-        for id in reads {
-            if let Some(read) = self.reads.get_mut(id) {
-                read.round += 1;
-                read.asked.clear();
-                // The copy of a ring change may have spread a version that a transaction did not
-                // see.
-                if read.op.level == ReadLevel::Quorum && self.pins.contains_key(&read.op.key) {
-                    self.confirm(id);
-                    continue;
-                }
-            }
-            self.ask_first(id);
-        }
+    /// Forgets the answers of an epoch that has ended.
+    pub(super) fn restart(&mut self) {
+        self.round += 1;
+        self.asked.clear();
     }
 
-    fn set_read_timer(&mut self, id: Id, delay: Duration) {
-        self.timers.set(self.now + delay, Timer::Read(id));
-    }
-
-    /// Asks the next replica in preference order: one not asked yet or, with `again`, one whose
-    /// call failed.
-    fn ask(&mut self, id: Id, digest: bool, again: bool) -> bool {
-        let Some(read) = self.reads.get(id) else { return false };
-        let state_of = |w: WorkerIx| read.asked.iter().find(|a| a.worker == w).map(|a| &a.state);
-        let Some(group) = self.partition(read.partition).map(|p| &p.group) else { return false };
-        let open = |w: WorkerIx| state_of(w).is_none_or(|state| again && matches!(state, State::Failed));
-        let open: Replicas = group.everyone().into_iter().filter(|w| open(*w)).collect();
-        open.into_iter().any(|worker| self.ask_worker(id, worker, digest))
-    }
-
-    /// Asks one more replica, or in a joint epoch all the rest. Returns `false` if none was left.
-    fn ask_more(&mut self, id: Id) -> bool {
-        let mut asked = self.ask(id, false, false);
-        let partition = self.reads.get(id).and_then(|read| self.partition(read.partition));
-        if partition.is_some_and(|p| p.group.is_joint()) {
-            while self.ask(id, false, false) {
-                asked = true;
-            }
-        }
-        asked
-    }
-
-    fn ask_worker(&mut self, id: Id, worker: WorkerIx, digest: bool) -> bool {
-        let Some(read) = self.reads.get(id) else { return false };
-        let Some(partition) = self.partition(read.partition) else { return false };
-        let promised = partition.has_promised(worker);
-        let request = ReplicaRequest::Get { epoch: partition.group.epoch, key: read.op.key.clone(), digest };
-        if !self.call(worker, Target::Read(id, read.round), request) {
+    /// Asks a replica if it is available, and returns whether it is.
+    fn ask(&mut self, worker: WorkerIx, digest: bool, reach: &Reach, step: &mut Step) -> bool {
+        if !reach.workers.is_available(worker) {
             return false;
         }
-        if let Some(read) = self.reads.get_mut(id) {
-            read.asked.retain(|a| a.worker != worker);
-            read.asked.push(Asked { worker, digest, promised, state: State::Pending });
-        }
+        let promised = reach.partition.ownership.has_promised(worker);
+        self.asked.retain(|a| a.worker != worker);
+        self.asked.push(Asked { worker, digest, promised, state: Progress::Pending });
+        step.asks.push((worker, digest));
         true
     }
 
-    pub(super) fn read_answer(&mut self, id: Id, round: u32, worker: WorkerIx, answer: Answer) {
-        let Some(read) = self.reads.get_mut(id).filter(|read| read.round == round) else { return };
-        let Some(asked) = read.asked.iter_mut().find(|a| a.worker == worker) else { return };
+    /// Asks the next replica in preference order for the row: one not asked yet or, with `again`, one whose
+    /// call failed.
+    fn ask_next(&mut self, again: bool, reach: &Reach, step: &mut Step) -> bool {
+        reach.group().everyone().into_iter().any(|worker| {
+            let asked = self.asked.iter().find(|a| a.worker == worker);
+            asked.is_none_or(|a| again && matches!(a.state, Progress::Failed))
+                && self.ask(worker, false, reach, step)
+        })
+    }
+
+    /// Asks one more replica, or in a joint epoch all the rest.
+    fn ask_more(&mut self, reach: &Reach, step: &mut Step) {
+        while self.ask_next(false, reach, step) && reach.group().is_joint() {}
+    }
+
+    fn awaits_more(&self) -> bool {
+        self.asked.iter().any(|a| matches!(a.state, Progress::Pending))
+    }
+
+    fn answers(&self) -> impl Iterator<Item = (&Asked, &ReplicaVersion)> {
+        self.asked
+            .iter()
+            .filter_map(|a| if let Progress::Answered(held) = &a.state { Some((a, held)) } else { None })
+    }
+
+    /// Takes a replica's answer in. `is_written` says whether a key has a write of this core under way.
+    pub(super) fn answered(
+        &mut self,
+        worker: WorkerIx,
+        answer: Answer,
+        reach: &Reach,
+        is_written: impl FnOnce(&Key) -> bool,
+        counts: &mut Counts,
+    ) -> Step {
+        let mut step = Step::default();
+        let Some(asked) = self.asked.iter_mut().find(|a| a.worker == worker) else { return step };
         match answer {
             Answer::Reply(ReplicaReply::Version(held)) => {
                 asked.digest &= held.row.is_none();
-                asked.state = State::Answered(*held);
+                asked.state = Progress::Answered(*held);
             }
             // A damaged copy is left to the base read, which knows how far such an answer can be trusted.
-            Answer::Reply(ReplicaReply::Flawed(..)) => return self.confirm(id),
+            Answer::Reply(ReplicaReply::Flawed(..)) => return Outcome::Confirm.into(),
             Answer::Reply(_) | Answer::Lost => {
-                asked.state = State::Failed;
-                self.out.counts.hedged_failed += 1;
-                self.ask_more(id);
+                asked.state = Progress::Failed;
+                counts.hedged_failed += 1;
+                self.ask_more(reach, &mut step);
             }
         }
-        self.judge_read(id);
-    }
-
-    fn judge_read(&mut self, id: Id) {
-        let Some(read) = self.reads.get(id) else { return };
-        let Some(group) = self.partition(read.partition).map(|p| &p.group) else { return };
-        match verdict(read, group) {
-            Verdict::Agreed { row, source, stale } => self.agreed(id, row, source, &stale),
+        match self.verdict(reach.group()) {
+            Verdict::Agreed(agreed) => step.outcome = Some(Outcome::Agreed(agreed)),
+            // The one that was asked for the row is stale or silent.
             Verdict::NeedRow { holder } => {
-                // The one that was asked for the row is stale or silent.
-                if !self.ask_worker(id, holder, false) {
-                    self.ask(id, false, true);
+                if !self.ask(holder, false, reach, &mut step) {
+                    self.ask_next(true, reach, &mut step);
                 }
             }
             Verdict::Unequal => {
-                let busy = self.queue_of.contains_key(&read.op.key);
-                if mutants::on(Mutant::RepairWithoutPromise) {
-                    self.repair_unchosen(id);
+                counts.hedged_unequal += 1;
+                // If this core's own write is under way, its outcome decides. Else the third replica may.
+                let is_written = is_written(&self.request.op.key);
+                if !is_written {
+                    self.ask_more(reach, &mut step);
                 }
-                self.out.counts.hedged_unequal += 1;
-                // Our own write is under way: its outcome decides. Else the third replica may.
-                if busy || (!self.ask_more(id) && !self.awaits_more(id)) {
-                    self.confirm(id);
-                }
+                step.outcome = (is_written || !self.awaits_more()).then_some(Outcome::Confirm);
             }
             Verdict::Open => {}
         }
+        step
     }
 
-    /// Sends the highest version to stale replicas although it is not chosen. This is the deliberate bug of the
-    /// mutant `repair-without-promise`.
-    fn repair_unchosen(&mut self, id: Id) {
-        let Some(read) = self.reads.get(id) else { return };
-        let held = read.asked.iter().filter_map(|a| match &a.state {
-            State::Answered(held) => Some((a.worker, held.clone())),
-            _ => None,
-        });
-        let held: Vec<(WorkerIx, ReplicaVersion)> = held.collect();
-        let highest = held.iter().filter_map(|(_, held)| held.row.clone()).max_by_key(|row| row.ballot);
-        let Some(row) = highest else { return };
-        let stale: Vec<_> =
-            held.iter().map(|(w, held)| (*w, held.ballot)).filter(|s| s.1 < row.ballot).collect();
-        self.repair(read.partition, &row, &stale);
-    }
-
-    fn is_unequal(&self, id: Id) -> bool {
-        let Some(read) = self.reads.get(id) else { return false };
-        self.partition(read.partition).is_some_and(|p| matches!(verdict(read, &p.group), Verdict::Unequal))
-    }
-
-    fn awaits_more(&self, id: Id) -> bool {
-        self.reads.get(id).is_some_and(|read| read.asked.iter().any(|a| matches!(a.state, State::Pending)))
-    }
-
-    fn agreed(&mut self, id: Id, row: Option<Row>, source: WorkerIx, stale: &[(WorkerIx, Ballot)]) {
-        let expired = row.as_ref().is_some_and(|row| self.has_expired(row));
-        if expired && !mutants::on(Mutant::ExpiryWithoutTombstone) {
-            // "Expired" is answered only once its tombstone is acknowledged, so that no other clock
-            // revives it.
-            return self.confirm(id);
+    /// Returns the highest version and the replicas that lack it, if it is not chosen. To repair them with it is the
+    /// deliberate bug of the mutant `repair-without-promise`.
+    pub(super) fn unchosen_repair(&self, group: &Group) -> Option<(Row, Replicas)> {
+        if !mutants::on(Mutant::RepairWithoutPromise) || !matches!(self.verdict(group), Verdict::Unequal) {
+            return None;
         }
-        let Some(read) = self.take_read(id) else { return };
-        self.cache_read(&read, row.as_ref());
-        if let Some(row) = &row {
-            self.repair(read.partition, row, stale);
-        }
-        if read.op.level == ReadLevel::Quorum {
-            self.note_read(read.partition, &read.op.key, row.as_ref());
-        }
-        let wall = self.wall_of(&read.op.key);
-        let live = row.filter(|row| row.content.is_live(wall));
-        let found = live.map(|row| Found { row: Arc::new(row), source: self.name(source) });
-        self.complete_read(read.op, read.since, Ok(found));
+        let row = self.answers().filter_map(|(_, held)| held.row.as_ref()).max_by_key(|row| row.ballot)?;
+        Some((row.clone(), self.below(row.ballot)))
     }
 
-    /// Removes a read. It stays `owned` only if no put of its key has begun meanwhile.
-    fn take_read(&mut self, id: Id) -> Option<Read> {
+    /// The replicas that have shown a lower ballot than this.
+    fn below(&self, ballot: Ballot) -> Replicas {
+        self.answers().filter(|(_, held)| held.ballot < ballot).map(|(a, _)| a.worker).collect()
+    }
+
+    /// Gives the read up, or asks all replicas whose answers are not on their way.
+    pub(super) fn timed_out(&mut self, reach: &Reach, counts: &mut Counts) -> Step {
+        self.attempts += 1;
+        let is_late = match self.request.op.level {
+            ReadLevel::Quorum => reach.is_late(self.request.deadline),
+            // A read of all replicas gets no extra time from a slow quorum, and no client waits for it.
+            ReadLevel::All => reach.clock.now() >= self.request.deadline,
+        };
+        if is_late || reach.is_hopeless(self.request.since) && !self.awaits_more() {
+            return Outcome::Unavailable.into();
+        } else if self.attempts == 1 {
+            counts.hedged_slow += 1;
+        } else if matches!(self.verdict(reach.group()), Verdict::Unequal) {
+            // The replica that could decide is slow, and the others suffice for a put.
+            return Outcome::Confirm.into();
+        }
+        let mut step = Step { timer: Some(reach.tuning.resend_delay(self.attempts)), ..Step::default() };
+        while self.ask_next(true, reach, &mut step) {}
+        step
+    }
+
+    /// Returns the generation and the holders with which the agreed version may be cached. That needs a quorum that
+    /// had already answered this owner's prepare. At any other replica an earlier owner's put might still land and
+    /// become chosen.
+    pub(super) fn cacheable(&self, group: &Group) -> Option<(u64, Replicas)> {
+        let (generation, highest) = (self.owned?, self.answers().map(|(_, held)| held.ballot).max()?);
+        let counts = |a: &Asked| a.promised || mutants::on(Mutant::RememberUnpromised);
+        let holders = self.answers().filter(|(a, held)| held.ballot == highest && counts(a));
+        let holders: Replicas = holders.map(|(a, _)| a.worker).collect();
+        group.is_quorum(|w| holders.contains(&w)).then_some((generation, holders))
+    }
+
+    fn verdict(&self, group: &Group) -> Verdict {
+        let has_answered = |w: WorkerIx| self.answers().any(|(a, _)| a.worker == w);
+        let enough = match self.request.op.level {
+            ReadLevel::Quorum => group.is_quorum(has_answered),
+            ReadLevel::All => group.everyone().into_iter().all(has_answered),
+        };
+        let Some(highest) = self.answers().map(|(_, held)| held.ballot).max().filter(|_| enough) else {
+            return Verdict::Open;
+        };
+        let holders = || self.answers().filter(|(_, held)| held.ballot == highest);
+        if !mutants::on(Mutant::GetUnrewritten) && !group.is_quorum(|w| holders().any(|(a, _)| a.worker == w))
+        {
+            return Verdict::Unequal;
+        }
+        // The answer needs the row, unless there is nothing to fetch because nobody ever wrote the key.
+        let whole = holders().find(|(a, held)| !a.digest || held.ballot == Ballot::ZERO);
+        let need_row = holders().find(|(a, _)| a.digest).map(|(a, _)| Verdict::NeedRow { holder: a.worker });
+        let Some((source, ReplicaVersion { row, .. })) = whole else {
+            return need_row.unwrap_or(Verdict::Open);
+        };
+        if let Some(row) = row.as_ref().filter(|row| earlier::needs_second_copy(row)) {
+            if let Some(need_row) = need_row {
+                return need_row;
+            } else if holders().any(|(_, held)| held.row.as_ref().map(Row::sum) != Some(row.sum())) {
+                return Verdict::Unequal;
+            }
+        }
+        Verdict::Agreed(Agreed { row: row.clone(), source: source.worker, stale: self.below(highest) })
+    }
+}
+
+/// The reads that are under way at the replicas.
+///
+/// Invariant: a read leaves as [cacheable](Read::cacheable) only if no put of its key has begun since it asked.
+#[derive(Default)]
+pub(super) struct Reads {
+    reads: Arena<Read>,
+    /// The read of each key whose answer may be cached. A put of the key removes the entry.
+    cacheable: HashMap<Key, Id>,
+}
+
+impl Reads {
+    pub(super) fn len(&self) -> usize {
+        self.reads.len()
+    }
+
+    pub(super) fn get(&self, id: Id) -> Option<&Read> {
+        self.reads.get(id)
+    }
+
+    pub(super) fn get_mut(&mut self, id: Id) -> Option<&mut Read> {
+        self.reads.get_mut(id)
+    }
+
+    pub(super) fn ids_in(&self, partition: PartitionId) -> Vec<Id> {
+        self.reads.ids_where(|read| read.op().key.partition() == partition)
+    }
+
+    pub(super) fn insert(&mut self, request: ReadRequest) -> Id {
+        self.reads.insert(Read { request, round: 0, asked: SmallVec::new(), attempts: 0, owned: None })
+    }
+
+    /// Asks the first replicas of a read's round. Its answer may be cached if the key is `owned` in some generation.
+    pub(super) fn begin(&mut self, id: Id, owned: Option<u64>, reach: &Reach) -> Step {
+        let mut step = Step::default();
+        let Some(read) = self.reads.get_mut(id) else { return step };
+        read.owned = owned;
+        if owned.is_some() {
+            self.cacheable.entry(read.op().key.clone()).or_insert(id);
+        }
+        let first = match read.op().level {
+            // Replicas that have answered this owner's prepare are preferred, so that the result may be cached.
+            ReadLevel::Quorum => Some(reach.quorum(|w| reach.partition.ownership.has_promised(w)))
+                .filter(|promised| reach.group().is_quorum(|w| promised.contains(&w)))
+                .unwrap_or_else(|| reach.quorum(|_| true)),
+            ReadLevel::All => reach.group().everyone(),
+        };
+        for worker in first {
+            // The first is asked for the row, the others for its ballot.
+            read.ask(worker, !step.asks.is_empty(), reach, &mut step);
+        }
+        step
+    }
+
+    pub(super) fn put_began(&mut self, key: &Key) {
+        self.cacheable.remove(key);
+    }
+
+    pub(super) fn remove(&mut self, id: Id) -> Option<Read> {
         let mut read = self.reads.remove(id)?;
-        if self.cacheable.get(&read.op.key) == Some(&id) {
-            self.cacheable.remove(&read.op.key);
+        if self.cacheable.get(&read.op().key) == Some(&id) {
+            self.cacheable.remove(&read.op().key);
         } else {
             read.owned = None;
         }
         Some(read)
     }
-
-    /// The generation of the key's partition; `None` if it is not owned or the key is busy.
-    fn ownership_for(&self, key: &Key) -> Option<u64> {
-        let partition = self.partition(key.partition())?;
-        let promise = partition.open_promise().filter(|_| !self.queue_of.contains_key(key))?;
-        if self.read_index.is_outranked(key.partition(), promise, &partition.group) {
-            return None;
-        }
-        Some(partition.generation())
-    }
-
-    /// Caches an answer if the replicas that gave it had already answered this owner's prepare. At
-    /// any other replica an earlier owner's put might still land and become chosen.
-    fn cache_read(&mut self, read: &Read, row: Option<&Row>) {
-        let Some(owned) = read.owned.filter(|owned| self.ownership_for(&read.op.key) == Some(*owned)) else {
-            return;
-        };
-        let answered = || {
-            read.asked.iter().filter_map(|a| match &a.state {
-                State::Answered(held) => Some((a, held.ballot)),
-                _ => None,
-            })
-        };
-        let highest = answered().map(|(_, ballot)| ballot).max();
-        let unpromised = mutants::on(Mutant::RememberUnpromised);
-        let holders = answered().filter(|(a, ballot)| Some(*ballot) == highest && (a.promised || unpromised));
-        let holders: Replicas = holders.map(|(a, _)| a.worker).collect();
-        if self.is_quorum(read.partition, |w| holders.contains(&w)) {
-            self.cache.keep(&read.op.key, owned, row, holders);
-        }
-    }
-
-    /// Read repair: re-sends the chosen version to replicas that were seen to lack it.
-    fn repair(&mut self, partition: PartitionId, row: &Row, stale: &[(WorkerIx, Ballot)]) {
-        let Some(epoch) = self.partition(partition).map(|p| p.group.epoch) else { return };
-        for (worker, _) in stale {
-            let request = ReplicaRequest::Replicate { row: row.clone(), chosen: true, epoch };
-            if self.call(*worker, Target::Repair(partition), request) {
-                self.out.counts.repairs_replicated += 1;
-            } else {
-                self.missed(*worker, &row.key);
-            }
-        }
-    }
-
-    /// Hands the read to the key's queue, which makes the highest version chosen before it answers.
-    fn confirm(&mut self, id: Id) {
-        let Some(read) = self.take_read(id) else { return };
-        self.enqueue(Queued::confirm(read.op, read.since, read.deadline));
-    }
-
-    pub(super) fn read_timer(&mut self, id: Id) {
-        let now = self.now;
-        let Some(read) = self.reads.get_mut(id) else { return };
-        let attempts = read.attempts;
-        read.attempts += 1;
-        let (since, deadline, partition) = (read.since, read.deadline, read.partition);
-        let is_late = match read.op.level {
-            ReadLevel::Quorum => self.is_late(partition, deadline),
-            // A read of all replicas gets no extra time from a slow quorum, and no client waits for it.
-            ReadLevel::All => now >= deadline,
-        };
-        let hopeless = !self.has_quorum(partition);
-        if is_late || (hopeless && now >= since + self.tuning.quorum_grace && !self.awaits_more(id)) {
-            let Some(read) = self.take_read(id) else { return };
-            return self.complete_read(read.op, read.since, Err(OpError::ReadUnavailable));
-        }
-        if attempts == 0 {
-            self.out.counts.hedged_slow += 1;
-        } else if self.is_unequal(id) {
-            // The replica that could decide is slow, and the others suffice for a put.
-            return self.confirm(id);
-        }
-        while self.ask(id, false, true) {}
-        self.set_read_timer(id, self.resend_delay(attempts + 1));
-    }
 }
 
-fn verdict(read: &Read, group: &Group) -> Verdict {
-    let answers = read.asked.iter().filter_map(|a| match &a.state {
-        State::Answered(held) => Some((a.worker, a.digest, held)),
-        _ => None,
-    });
-    let answers: SmallVec<[(WorkerIx, bool, &ReplicaVersion); 3]> = answers.collect();
-    let has_answered = |w: WorkerIx| answers.iter().any(|(worker, ..)| *worker == w);
-    let enough = match read.op.level {
-        ReadLevel::Quorum => group.is_quorum(has_answered),
-        ReadLevel::All => group.everyone().into_iter().all(has_answered),
-    };
-    if !enough {
-        return Verdict::Open;
-    }
-    let Some(highest) = answers.iter().map(|(_, _, held)| held.ballot).max() else { return Verdict::Open };
-    let holders = || answers.iter().filter(|(_, _, held)| held.ballot == highest);
-    let is_holder = |w: WorkerIx| holders().any(|(worker, ..)| *worker == w);
-    let minority_will_do = mutants::on(Mutant::GetUnrewritten);
-    if !minority_will_do && !group.is_quorum(is_holder) {
-        return Verdict::Unequal;
-    }
-    let stale = answers.iter().filter(|(_, _, held)| held.ballot < highest);
-    let stale = stale.map(|(worker, _, held)| (*worker, held.ballot)).collect();
-    // A whole answer, or nothing to fetch because nobody ever wrote the key.
-    let whole = holders().find(|(_, digest, held)| !digest || held.ballot == Ballot::ZERO);
-    let unchecked = whole.and_then(|(_, _, held)| held.row.as_ref()).filter(|row| row.checksum.is_none());
-    if let Some(row) = unchecked.filter(|_| !mutants::on(Mutant::UncheckedFromOne)) {
-        // Only another copy can confirm these bytes.
-        if let Some((holder, ..)) = holders().find(|(_, digest, _)| *digest) {
-            return Verdict::NeedRow { holder: *holder };
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::parts::{Parts, group, key, read_request, row, version};
+
+    /// Begins a read, gives it these versions from replicas 0, 1 and so on, and returns the last step.
+    fn read(reads: &mut Reads, versions: &[u64], is_written: bool) -> (Id, Step) {
+        let (parts, id) = (Parts::owned(), reads.insert(read_request()));
+        let mut step = reads.begin(id, Some(1), &parts.reach());
+        assert_eq!(step.asks.as_slice(), [(0, false), (1, true)]);
+        for (worker, seq) in (0..).zip(versions) {
+            let read = reads.get_mut(id).unwrap();
+            step =
+                read.answered(worker, version(*seq), &parts.reach(), |_| is_written, &mut Counts::default());
         }
-        if holders().any(|(_, _, held)| held.row.as_ref().map(Row::sum) != Some(row.sum())) {
-            return Verdict::Unequal;
-        }
+        (id, step)
     }
-    match (whole, holders().next()) {
-        (Some((source, _, held)), _) => Verdict::Agreed { row: held.row.clone(), source: *source, stale },
-        (None, Some((holder, _, _))) => Verdict::NeedRow { holder: *holder },
-        (None, None) => Verdict::Open,
+
+    #[test]
+    fn the_third_replica_or_the_key_queue_decides_between_two_that_differ() {
+        let step = |versions, is_written| read(&mut Reads::default(), versions, is_written).1;
+        assert_eq!(step(&[4, 3], false).asks.as_slice(), [(2, false)]);
+        let agreed = Agreed { row: Some(row(4)), source: 0, stale: Replicas::from_slice(&[1]) };
+        assert_eq!(step(&[4, 3, 4], false), Outcome::Agreed(agreed).into());
+        assert_eq!(step(&[4, 3, 3], false), Outcome::Confirm.into());
+        assert_eq!(step(&[4, 3], true), Outcome::Confirm.into());
+    }
+
+    #[test]
+    fn a_read_is_cached_only_if_promised_replicas_agree_and_no_put_has_overlapped_it() {
+        let cacheable = |versions, overlaps: bool| {
+            let mut reads = Reads::default();
+            let (id, _) = read(&mut reads, versions, false);
+            overlaps.then(|| reads.put_began(&key("k")));
+            reads.remove(id).unwrap().cacheable(&group())
+        };
+        assert_eq!(cacheable(&[4, 4], false), Some((1, Replicas::from_slice(&[0, 1]))));
+        assert_eq!(cacheable(&[4, 4], true), None);
+        assert_eq!(cacheable(&[4, 3, 4], false), None, "replica 2 has not promised");
     }
 }

@@ -7,315 +7,256 @@
 //! The frontend remembers each worker's reported promises, and asks only for those raised since. Reads that a
 //! round cannot prove go to the replicas instead, and such flushes put a flush ballot.
 
+mod reports;
+
 use std::time::Duration;
 
 use tercet_common::message::Promises;
-use tercet_common::mutants::{self, Mutant};
-use tercet_common::{PARTITIONS, PartitionId, Promise, ReplicaReply, ReplicaRequest};
+use tercet_common::{PartitionId, Promise};
 
-use super::arena::{Arena, Id};
-use super::cache::CachedRead;
-use super::empty_flush::EmptyFlush;
-use super::lease::Lease;
-use super::timer::Timer;
-use super::{Answer, CallId, Core, Group, Replicas, Target, WorkerIx};
+pub(super) use self::reports::Reports;
+use crate::arena::{Arena, Id};
+use crate::cache::CachedRead;
+use crate::collection_cache::CollectionCache;
+use crate::expired::ExpiryClock;
+use crate::partition::{Partitions, Stamp};
+use crate::workers::Workers;
+use crate::{Completion, FlushDone, Outbox, Replicas, Tuning, WorkerIx};
 
-/// A core's state for read-index checks: the workers' reported promises, the running rounds, and the work for
-/// the next round.
+/// A core's read-index checks: the workers' reported promises, the running rounds, and the work for the next round.
+///
+/// Invariant: a read or flush is proven only by a round that began after it arrived, and only by workers whose
+/// answers to that round are still in `reports`.
+#[derive(Default)]
 pub(super) struct ReadIndex {
-    /// The promises that each worker has reported, indexed by worker.
-    reports: Vec<Reported>,
-    /// The cached reads that wait for the next round of read-index checks to begin.
-    waiting: Vec<CachedRead>,
-    /// The flushes of empty partitions that wait for the next round of read-index checks to begin.
-    spared: Vec<EmptyFlush>,
+    reports: Reports,
+    /// The reads and flushes that wait for the next round to begin.
+    waiting: Unproven,
     rounds: Arena<Round>,
     /// The number of the last round, which rotates the workers asked.
     turn: usize,
 }
 
-/// The promises that a worker has reported.
+/// Cached reads and flushes of empty partitions whose partitions have not been proven.
 #[derive(Default)]
-struct Reported {
-    upto: u64,
-    /// The worker's promise for each partition, indexed by partition. A partition without a report has the
-    /// zero promise.
-    promises: Vec<Promise>,
-    /// The time on the lease clock at which the lease ends that the worker granted with its last report.
-    lease_end: Duration,
+pub(super) struct Unproven {
+    pub(super) reads: Vec<CachedRead>,
+    pub(super) flushes: Vec<EmptyFlush>,
 }
 
-impl Reported {
-    /// Merges a worker's report of raised promises. Returns `false`, and changes nothing, if the report does
-    /// not continue the previous one.
-    fn update(&mut self, told: Promises, lease_end: Duration) -> bool {
-        if told.since > self.upto || told.upto < self.upto {
-            return false;
-        }
-        (self.upto, self.lease_end) = (told.upto, lease_end);
-        for (id, promise) in told.raised {
-            if self.promises.len() <= id.index() {
-                self.promises.resize(id.index() + 1, Promise::ZERO);
-            }
-            self.promises[id.index()] = promise;
-        }
-        true
+impl Unproven {
+    fn is_empty(&self) -> bool {
+        self.reads.is_empty() && self.flushes.is_empty()
+    }
+}
+
+/// A flush of an empty partition that waits for a read-index check. It has nothing to delete, unless the
+/// owner was deposed.
+pub(super) struct EmptyFlush {
+    pub(super) partition: PartitionId,
+    pub(super) stamp: Stamp,
+    pub(super) since: Duration,
+    pub(super) done: FlushDone,
+}
+
+impl EmptyFlush {
+    fn claim(&self) -> (PartitionId, Promise) {
+        (self.partition, self.stamp.promise)
     }
 
-    fn promise(&self, id: PartitionId) -> Promise {
-        self.promises.get(id.index()).copied().unwrap_or(Promise::ZERO)
+    pub(super) fn answer(self, out: &mut Outbox) {
+        out.completions.push(Completion::Flush { done: self.done, result: Ok(()), since: self.since });
     }
 }
 
 /// One round of asking workers for their promises.
 struct Round {
-    /// The round's cached reads whose partitions have not been proven yet.
-    reads: Vec<CachedRead>,
-    flushes: Vec<EmptyFlush>,
+    unproven: Unproven,
     answered: Replicas,
     asked: usize,
     ended: usize,
-    /// Whether the round has waited so long for a slow worker that it answers reads as soon as they are
-    /// proven.
-    late: bool,
+    lateness: Lateness,
+}
+
+#[derive(PartialEq)]
+enum Lateness {
+    OnTime,
+    /// The round has waited so long for a slow worker that it answers reads as soon as they are proven.
+    Late,
+    /// The round has waited for the whole hedge delay, and proves no more.
+    Over,
 }
 
 impl ReadIndex {
-    pub(super) fn new() -> Self {
-        Self {
-            reports: Vec::new(),
-            waiting: Vec::new(),
-            spared: Vec::new(),
-            rounds: Arena::new(CallId::BITS),
-            turn: 0,
-        }
+    pub(super) fn reports(&self) -> &Reports {
+        &self.reports
     }
 
     /// The number of cached reads that wait for a read-index check, in a running round or for the next one.
     pub(super) fn reads(&self) -> usize {
-        self.waiting.len() + self.rounds.iter().map(|(_, round)| round.reads.len()).sum::<usize>()
+        self.waiting.reads.len() + self.rounds.values().map(|round| round.unproven.reads.len()).sum::<usize>()
     }
 
-    /// Queues a cached read for the next round of read-index checks.
+    /// Queues a cached read for the next round.
     pub(super) fn add_read(&mut self, read: CachedRead) {
-        self.waiting.push(read);
+        self.waiting.reads.push(read);
     }
 
-    /// Queues the flush of an empty partition for the next round of read-index checks.
-    pub(super) fn spare(&mut self, flush: EmptyFlush) {
-        self.spared.push(flush);
+    /// Queues the flush of an empty partition for the next round.
+    pub(super) fn add_flush(&mut self, flush: EmptyFlush) {
+        self.waiting.flushes.push(flush);
     }
 
-    fn has_waiting(&self) -> bool {
-        !(self.waiting.is_empty() && self.spared.is_empty())
+    pub(super) fn next_turn(&self) -> usize {
+        self.turn.wrapping_add(1)
     }
 
-    fn reported(&mut self, worker: WorkerIx) -> &mut Reported {
-        let at = usize::from(worker);
-        if self.reports.len() <= at {
-            self.reports.resize_with(at + 1, Reported::default);
+    /// Whether a round is under way that is not late and still lacks most of its answers.
+    pub(super) fn is_proving(&self) -> bool {
+        let is_young = |round: &Round| round.lateness == Lateness::OnTime && round.ended * 2 < round.asked;
+        self.rounds.len() > 0 && self.rounds.values().any(is_young)
+    }
+
+    /// Begins a round for all that waits, unless one [is proving](Self::is_proving). Returns the workers to ask, of
+    /// which `turn` rotates the choice.
+    pub(super) fn begin(
+        &mut self,
+        turn: usize,
+        partitions: &Partitions,
+        workers: &Workers,
+    ) -> Option<(Id, Replicas)> {
+        if self.waiting.is_empty() || self.is_proving() {
+            return None;
         }
-        &mut self.reports[at]
+        self.turn = turn;
+        let (unproven, mut available) = (std::mem::take(&mut self.waiting), workers.available());
+        let first = turn % available.len().max(1);
+        available.rotate_left(first);
+        let claims = unproven
+            .reads
+            .iter()
+            .map(CachedRead::claim)
+            .chain(unproven.flushes.iter().map(EmptyFlush::claim));
+        let provers = self.reports.provers(available, claims, partitions);
+        let (answered, asked) = (Replicas::new(), provers.len());
+        Some((
+            self.rounds.insert(Round { unproven, answered, asked, ended: 0, lateness: Lateness::OnTime }),
+            provers,
+        ))
+    }
+
+    /// How long a round waits for all its answers before it counts as late, and answers the reads that it can.
+    /// This is a fraction of the hedge delay.
+    pub(super) fn late_after(tuning: &Tuning) -> Duration {
+        tuning.hedge_after / 4
+    }
+
+    /// Records the end of a call for promises, with the worker's report and the end of its lease if it has answered.
+    pub(super) fn call_ended(
+        &mut self,
+        round: Option<Id>,
+        worker: WorkerIx,
+        told: Option<(Promises, Duration)>,
+    ) {
+        let is_told = told.is_some_and(|(told, lease_end)| self.reports.update(worker, told, lease_end));
+        if let Some(round) = round.and_then(|id| self.rounds.get_mut(id)) {
+            round.ended += 1;
+            round.answered.extend(is_told.then_some(worker));
+        }
+    }
+
+    /// Marks a round as late, or as over if it already was. Returns whether its timer has to fire once more, or `None`
+    /// if the round has ended.
+    pub(super) fn timed_out(&mut self, id: Id) -> Option<bool> {
+        let lateness = &mut self.rounds.get_mut(id)?.lateness;
+        *lateness = if *lateness == Lateness::OnTime { Lateness::Late } else { Lateness::Over };
+        Some(*lateness == Lateness::Late)
+    }
+
+    /// Answers the reads and flushes that a round has proven. Once the round has ended, returns those that it could
+    /// not prove, which have to go to the replicas.
+    pub(super) fn judge(
+        &mut self,
+        id: Id,
+        partitions: &Partitions,
+        workers: &Workers,
+        clock: ExpiryClock,
+        opened: &mut CollectionCache,
+        out: &mut Outbox,
+    ) -> Option<Unproven> {
+        let Round { unproven, answered, asked, ended, lateness } = self.rounds.get_mut(id)?;
+        // Wait for all answers unless the round is late. Answering some reads early would cost a
+        // second pass and smaller reply batches.
+        if ended < asked && *lateness == Lateness::OnTime {
+            return None;
+        }
+        if *lateness != Lateness::Over {
+            out.completions.reserve(unproven.reads.len());
+            for read in std::mem::take(&mut unproven.reads) {
+                match read.proven_by(&partitions[read.claim().0], &self.reports, answered, clock) {
+                    Some(source) => read.answer(workers.name(source), clock, opened, out),
+                    None => unproven.reads.push(read),
+                }
+            }
+            let is_proven = |flush: &mut EmptyFlush| {
+                let partition = &partitions[flush.partition];
+                partition.generation() == flush.stamp.generation
+                    && self.reports.prove(flush.claim(), &partition.group, answered)
+            };
+            unproven.flushes.extract_if(.., is_proven).for_each(|flush| flush.answer(out));
+            if ended < asked && !unproven.is_empty() {
+                return None;
+            }
+        }
+        self.rounds.remove(id).map(|round| round.unproven)
+    }
+
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
     }
 
     /// Forgets a worker's reports and answers. The next stream may reach a restarted worker.
     pub(super) fn link_lost(&mut self, worker: WorkerIx) {
-        *self.reported(worker) = Reported::default();
-        for round in self.rounds.iter_mut() {
-            round.answered.retain(|answered| *answered != worker);
-        }
-    }
-
-    /// Whether the worker has reported no promise above `promise` for the partition. A worker without any
-    /// report counts as such.
-    pub(super) fn stands(&self, worker: WorkerIx, id: PartitionId, promise: Promise) -> bool {
-        let reported = self.reports.get(usize::from(worker));
-        reported.is_none_or(|reported| reported.promise(id) <= promise)
-    }
-
-    /// The promise in a worker's last report, and the end of the lease that came with it.
-    pub(super) fn grant(&self, worker: WorkerIx, id: PartitionId) -> Option<(Promise, Duration)> {
-        self.reports.get(usize::from(worker)).map(|reported| (reported.promise(id), reported.lease_end))
-    }
-
-    /// Whether so many replicas have reported a higher promise that no read-index check can pass.
-    pub(super) fn is_outranked(&self, id: PartitionId, promise: Promise, group: &Group) -> bool {
-        !group.is_quorum(|w| self.stands(w, id, promise))
+        self.reports.forget(worker);
+        self.rounds.iter_mut().for_each(|round| round.answered.retain(|answered| *answered != worker));
     }
 }
 
-impl Core {
-    /// Whether a round of read-index checks is under way that is not late and still lacks most of its
-    /// answers. No new round begins meanwhile.
-    pub fn is_proving(&self) -> bool {
-        let rounds = &self.read_index.rounds;
-        rounds.len() > 0 && rounds.iter().any(|(_, round)| !round.late && round.ended * 2 < round.asked)
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::tests::pager;
+    use crate::tests::parts::{Parts, ms, promise, read_request, report, row};
+
+    /// Begins a round for one read, which both asked workers answer, and runs `meanwhile` before it is judged.
+    /// Returns the numbers of reads that were answered and that were left unproven.
+    fn round(meanwhile: impl FnOnce(&mut ReadIndex, Id)) -> (usize, usize) {
+        let (parts, mut index, mut out) = (Parts::owned(), ReadIndex::default(), Outbox::default());
+        let read = || CachedRead::new(read_request(), parts.stamp(), Arc::new(row(1)), (0..3).collect());
+        index.add_read(read());
+        let (id, asked) = index.begin(0, &parts.partitions, &parts.workers).unwrap();
+        assert_eq!(asked.as_slice(), [1, 2]);
+        index.add_read(read());
+        assert!(index.begin(1, &parts.partitions, &parts.workers).is_none(), "one round at a time");
+        asked
+            .into_iter()
+            .for_each(|worker| index.call_ended(Some(id), worker, Some((report(promise()), ms(0)))));
+        meanwhile(&mut index, id);
+        let (clock, mut opened) = (ExpiryClock::default(), CollectionCache::new(0, pager(1)));
+        let left = index.judge(id, &parts.partitions, &parts.workers, clock, &mut opened, &mut out).unwrap();
+        assert_eq!(index.reads(), 1, "the later read waits for a round of its own");
+        (out.completions.len(), left.reads.len())
     }
 
-    /// Looks up new reads and starts a round of read-index checks, unless it [is proving](Self::is_proving). Call it
-    /// soon after [`super::Outbox::read_index_due`] is set; reads that arrive until then join the round.
-    pub fn prove(&mut self) {
-        self.prove_in_round(self.read_index.turn.wrapping_add(1));
-    }
-
-    /// Starts a round of read-index checks like [`Self::prove`], and returns whether one began. `number`
-    /// selects the workers to ask, so cores that are given the same number prefer the same workers.
-    pub fn prove_in_round(&mut self, number: usize) -> bool {
-        self.look_up();
-        if !self.read_index.has_waiting() || self.is_proving() {
-            return false;
-        }
-        self.read_index.turn = number;
-        let reads = std::mem::take(&mut self.read_index.waiting);
-        let flushes = std::mem::take(&mut self.read_index.spared);
-        let workers = self.provers(&reads, &flushes);
-        let id = self.read_index.rounds.insert(Round {
-            reads,
-            flushes,
-            answered: Replicas::new(),
-            asked: 0,
-            ended: 0,
-            late: false,
-        });
-        let mut asked = 0;
-        for worker in workers {
-            asked += usize::from(self.ask_promises(worker, Some(id)));
-        }
-        if let Some(round) = self.read_index.rounds.get_mut(id) {
-            round.asked = asked;
-        }
-        self.timers.set(self.now + self.late_after(), Timer::ReadIndex(id));
-        self.judge_round(id);
-        true
-    }
-
-    /// Asks a worker for the promises that it has raised since its last report, and for a lease if one is
-    /// wanted. Returns whether the request could be sent.
-    pub(super) fn ask_promises(&mut self, worker: WorkerIx, round: Option<Id>) -> bool {
-        let since = self.read_index.reported(worker).upto;
-        let asked_at = self.lease.as_ref().map_or(Duration::ZERO, Lease::now);
-        let lease = self.lease_request(asked_at);
-        self.call(worker, Target::Promises { round, asked_at }, ReplicaRequest::Promises { since, lease })
-    }
-
-    /// A minimal set of reachable workers that gives each provable partition a quorum. The choice
-    /// rotates between rounds.
-    fn provers(&self, reads: &[CachedRead], flushes: &[EmptyFlush]) -> Replicas {
-        let mut workers: Replicas =
-            (0..self.names.len() as WorkerIx).filter(|w| self.is_available(*w)).collect();
-        let first = self.read_index.turn % workers.len().max(1);
-        workers.rotate_left(first);
-        // Consider each partition once.
-        let mut seen = [false; PARTITIONS as usize];
-        let first = |(id, _): &(PartitionId, Promise)| !std::mem::replace(&mut seen[id.index()], true);
-        let group_of = |(id, promise)| Some((&self.partition(id)?.group, id, promise));
-        let reads = reads.iter().map(|read| (read.partition, read.promise));
-        let flushes = flushes.iter().map(|flush| (flush.partition, flush.promise));
-        let groups: smallvec::SmallVec<[_; 2]> =
-            reads.chain(flushes).filter(first).filter_map(group_of).collect();
-        let mut at = 0;
-        while at < workers.len() {
-            let spared = workers[at];
-            let others = |w: WorkerIx| w != spared && workers.contains(&w);
-            // A partition that has no quorum anyway does not need this worker.
-            let lost = |(group, id, promise): &(&Group, PartitionId, Promise)| {
-                let stands = |w: WorkerIx| self.read_index.stands(w, *id, *promise);
-                !group.is_quorum(|w| others(w) && stands(w))
-                    && group.is_quorum(|w| workers.contains(&w) && stands(w))
-            };
-            if groups.iter().any(lost) {
-                at += 1;
-            } else {
-                workers.remove(at);
-            }
-        }
-        workers
-    }
-
-    pub(super) fn promises_answer(
-        &mut self,
-        round: Option<Id>,
-        asked_at: Duration,
-        worker: WorkerIx,
-        answer: Answer,
-    ) {
-        let told = match answer {
-            Answer::Reply(ReplicaReply::Promises(told)) => {
-                let lease_end =
-                    self.lease.as_ref().map_or(Duration::ZERO, |lease| lease.end(asked_at, told.lease));
-                self.read_index.reported(worker).update(told, lease_end)
-            }
-            Answer::Reply(_) | Answer::Lost => false,
+    #[test]
+    fn a_round_proves_its_own_reads_unless_it_is_over_or_a_link_has_broken() {
+        assert_eq!(round(|_, _| {}), (1, 0));
+        assert_eq!(round(|index, _| index.link_lost(1)), (0, 1));
+        let time_out = |index: &mut ReadIndex, id| {
+            assert_eq!([id; 2].map(|id| index.timed_out(id)), [Some(true), Some(false)])
         };
-        let Some(id) = round else { return };
-        if let Some(round) = self.read_index.rounds.get_mut(id) {
-            round.ended += 1;
-            if told {
-                round.answered.push(worker);
-            }
-            self.judge_round(id);
-        }
-        self.out.read_index_due |= self.read_index.has_waiting();
-    }
-
-    /// Answers the reads and flushes that a round of read-index checks has proven. Those that it can no
-    /// longer prove go to the replicas.
-    fn judge_round(&mut self, id: Id) {
-        let Some(round) = self.read_index.rounds.get_mut(id) else { return };
-        let over = round.ended == round.asked;
-        // Wait for all answers unless the round is late. Answering some reads early would cost a
-        // second pass and smaller reply batches.
-        if !over && !round.late {
-            return;
-        }
-        let (reads, answered) = (std::mem::take(&mut round.reads), Replicas::from_slice(&round.answered));
-        let flushes = std::mem::take(&mut round.flushes);
-        let mut left = Vec::new();
-        self.out.completions.reserve(reads.len());
-        for read in reads {
-            match self.proven_by(&read, &answered) {
-                Some(source) => self.answer_cached(read, source),
-                None => left.push(read),
-            }
-        }
-        let flushes = self.judge_spared(flushes, &answered);
-        if over || left.is_empty() && flushes.is_empty() {
-            self.read_index.rounds.remove(id);
-            self.reread(left);
-            self.spare_no_more(flushes);
-        } else if let Some(round) = self.read_index.rounds.get_mut(id) {
-            (round.reads, round.flushes) = (left, flushes);
-        }
-    }
-
-    /// Whether the workers that have `answered` prove that nothing was chosen in the partition above
-    /// `promise` when their round began.
-    pub(super) fn is_proven(&self, id: PartitionId, promise: Promise, answered: &[WorkerIx]) -> bool {
-        let Some(partition) = self.partition(id) else { return false };
-        let stands = |w: WorkerIx| answered.contains(&w) && self.read_index.stands(w, id, promise);
-        match mutants::on(Mutant::ProofOfOne) {
-            true => partition.group.everyone().into_iter().any(stands),
-            false => partition.group.is_quorum(stands),
-        }
-    }
-
-    /// How long a round of read-index checks waits for all its answers before it counts as late, and answers
-    /// the reads that it can. This is a fraction of the hedge delay.
-    fn late_after(&self) -> Duration {
-        self.tuning.hedge_after / 4
-    }
-
-    /// Marks a round as late, or ends it if it already was.
-    pub(super) fn read_index_timer(&mut self, id: Id) {
-        let late_after = self.late_after();
-        let Some(round) = self.read_index.rounds.get_mut(id) else { return };
-        if !std::mem::replace(&mut round.late, true) {
-            self.timers.set(self.now + self.tuning.hedge_after - late_after, Timer::ReadIndex(id));
-            self.judge_round(id);
-        } else if let Some(round) = self.read_index.rounds.remove(id) {
-            self.reread(round.reads);
-            self.spare_no_more(round.flushes);
-        }
-        self.out.read_index_due |= self.read_index.has_waiting();
+        assert_eq!(round(time_out), (0, 1));
     }
 }

@@ -3,17 +3,29 @@
 
 use std::time::Duration;
 
-use tercet_common::mutants::{self, Mutant};
-use tercet_common::{Ballot, PartitionId, Refusal, ReplicaReply, ReplicaRequest, VectorClock};
+use tercet_common::{Ballot, PartitionId, Promise, Refusal, ReplicaReply, VectorClock};
 use tercet_ring::quorum::QuorumTracker;
 
-use super::super::timer::Timer;
-use super::super::{Answer, Completion, Core, FlushDone, Missed, Target, WorkerIx};
-use super::Partition;
+use super::Step;
+use crate::calls::Answer;
 use crate::op::OpError;
+use crate::reach::Reach;
+use crate::workers::Workers;
+use crate::{Completion, FlushDone, Group, Missed, Outbox, Replicas, WorkerIx};
+
+/// The flushes of one partition, of which one is under way at a time.
+///
+/// Invariant: a flush gets a second ballot only if no replica can hold the first, because the second would delete
+/// what was written since.
+#[derive(Default)]
+pub(crate) struct Flusher {
+    flush: Option<Flush>,
+    /// The number of the current flush ballot's round, by which answers to earlier ones are recognized.
+    round: u32,
+}
 
 /// A flush of one partition that is under way, with the callers that wait for it.
-pub(super) struct Flush {
+struct Flush {
     waiters: Vec<FlushDone>,
     /// The callbacks of flush requests that arrived after the flush ballot was sent. They get a flush of
     /// their own, which also covers the writes made in between.
@@ -30,114 +42,59 @@ struct FlushSent {
     clock: VectorClock,
     tracker: QuorumTracker,
     /// Replicas that must be sent the same ballot again.
-    retry: Vec<WorkerIx>,
+    retry: Replicas,
     /// The number of requests with this flush ballot that have not been answered yet.
     pending: usize,
 }
 
-impl Partition {
-    pub(crate) fn flush_ballot(&self) -> Option<Ballot> {
+impl Flusher {
+    pub(super) fn is_flushing(&self) -> bool {
+        self.flush.is_some()
+    }
+
+    /// The ballot that has been sent for the flush under way, if any.
+    pub(crate) fn ballot(&self) -> Option<Ballot> {
         Some(self.flush.as_ref()?.sent.as_ref()?.ballot)
     }
 
-    pub(crate) fn is_flush_sent(&self) -> bool {
-        self.flush_ballot().is_some()
+    pub(crate) fn awaits(&self, round: u32) -> bool {
+        self.round == round && self.ballot().is_some()
     }
-}
 
-impl Core {
-    /// Starts to flush a partition: holds new puts, lets those under way end, and puts one flush ballot. A
-    /// second flush that arrives before the ballot is sent shares it.
-    pub(crate) fn start_flush(&mut self, id: PartitionId, done: FlushDone) {
-        let since = self.now;
-        let deadline = since + self.tuning.request_timeout;
-        let Some(partition) = self.partition_mut(id) else {
-            let (result, since) = (Err(OpError::STARTING), since);
-            return self.out.completions.push(Completion::Flush { done, result, since });
+    /// Adds a request, and returns whether it begins a flush. One that arrives before the ballot is sent shares it.
+    pub(crate) fn request(&mut self, done: FlushDone, since: Duration, timeout: Duration) -> bool {
+        let Some(flush) = &mut self.flush else {
+            let (waiters, late, deadline) = (vec![done], Vec::new(), since + timeout);
+            self.flush = Some(Flush { waiters, late, since, deadline, sent: None, touched: false });
+            return true;
         };
-        match &mut partition.flush {
-            Some(flush) if flush.sent.is_none() && !flush.touched => flush.waiters.push(done),
-            Some(flush) => flush.late.push(done),
-            None => {
-                let waiters = vec![done];
-                partition.flush =
-                    Some(Flush { waiters, late: Vec::new(), since, deadline, sent: None, touched: false });
-                self.timers.set(deadline, Timer::Flush(id));
-                self.ensure_owned(id);
-                self.drive_flush(id);
-            }
-        }
+        let is_in_time = flush.sent.is_none() && !flush.touched;
+        if is_in_time { &mut flush.waiters } else { &mut flush.late }.push(done);
+        false
     }
 
-    pub(super) fn drive_flush(&mut self, id: PartitionId) {
-        let me = self.me;
-        let Some(partition) = self.partition(id) else { return };
-        let (Some(flush), Some(promise)) = (&partition.flush, partition.promise()) else { return };
-        if partition.puts > 0 && !mutants::on(Mutant::FlushWithoutHold) {
-            return;
-        }
-        if flush.sent.is_some() {
-            return self.resend_flush(id);
-        }
-        if partition.held_until.is_some() {
-            return;
-        }
-        let (tracker, retry) = (partition.group.tracker(), partition.group.everyone().to_vec());
-        let seq = self.next_seq();
-        let ballot = promise.ballot(seq);
-        let Some(partition) = self.partition_mut(id) else { return };
-        let clock = partition.put_clock(me, seq);
-        partition.flush_round += 1;
-        if let Some(flush) = &mut partition.flush {
-            flush.sent = Some(FlushSent { ballot, clock, tracker, retry, pending: 0 });
-        }
-        self.resend_flush(id);
+    /// Gives the flush its ballot, which all replicas are to be sent.
+    pub(super) fn begin(&mut self, (ballot, clock): (Ballot, VectorClock), group: &Group) {
+        let Some(flush) = &mut self.flush else { return };
+        assert!(flush.sent.is_none() && !flush.touched, "a flush that may be stored gets no other ballot");
+        self.round += 1;
+        let (tracker, retry) = (group.tracker(), group.everyone());
+        flush.sent = Some(FlushSent { ballot, clock, tracker, retry, pending: 0 });
     }
 
-    /// Sends the flush's ballot to the replicas that have not answered it.
-    fn resend_flush(&mut self, id: PartitionId) {
-        let Some(partition) = self.partition_mut(id) else { return };
-        let round = partition.flush_round;
-        let Some(sent) = partition.flush.as_mut().and_then(|f| f.sent.as_mut()) else { return };
-        let request = ReplicaRequest::Flush {
-            partition: id,
-            ballot: sent.ballot,
-            clock: sent.clock.clone(),
-            chosen: None,
-        };
-        let targets = std::mem::take(&mut sent.retry);
-        let asked = targets.len();
-        let mut unsent = Vec::new();
-        for worker in targets {
-            if !self.call(worker, Target::Flush(id, round), request.clone()) {
-                unsent.push(worker);
-            }
-        }
-        let waits = !unsent.is_empty();
-        let Some(flush) = self.partition_mut(id).and_then(|p| p.flush.as_mut()) else { return };
-        if let Some(sent) = &mut flush.sent {
-            sent.pending += asked - unsent.len();
-            sent.retry = unsent;
-        }
-        if waits {
-            self.retry_partition(id);
-        }
+    /// Sends the flush's ballot to the available replicas that have not answered it.
+    pub(super) fn send(&mut self, workers: &Workers) -> Option<Step> {
+        let sent = self.flush.as_mut()?.sent.as_mut()?;
+        let to: Replicas = sent.retry.iter().copied().filter(|w| workers.is_available(*w)).collect();
+        sent.retry.retain(|w| !to.contains(w));
+        sent.pending += to.len();
+        let (version, is_complete) = ((sent.ballot, sent.clock.clone()), sent.retry.is_empty());
+        Some(Step::SendFlush { to, round: self.round, version, is_complete })
     }
 
-    pub(crate) fn flush_answer(&mut self, id: PartitionId, round: u32, worker: WorkerIx, answer: Answer) {
-        let Some(partition) = self.partition_mut(id) else { return };
-        if let Answer::Reply(ReplicaReply::Refused(refusal)) = &answer {
-            match refusal {
-                Refusal::Promise { promised } => partition.saw(*promised),
-                Refusal::Superseded { ballot } => partition.saw(ballot.promise()),
-                _ => {}
-            }
-        }
-        if partition.flush_round != round {
-            return;
-        }
-        let Some(flush) = &mut partition.flush else { return };
-        let Some(sent) = &mut flush.sent else { return };
+    pub(super) fn answered(&mut self, round: u32, worker: WorkerIx, answer: Answer) -> Option<Step> {
+        let flush = self.flush.as_mut().filter(|_| self.round == round)?;
+        let sent = flush.sent.as_mut()?;
         sent.pending -= 1;
         match answer {
             Answer::Reply(ReplicaReply::Stored) => {
@@ -157,84 +114,100 @@ impl Core {
             }
         }
         if sent.tracker.reached() {
-            self.end_flush(id, Ok(()));
-        } else if sent.tracker.unreachable() {
-            let over = sent.ballot.promise();
-            if flush.touched {
-                // Somebody may hold it, or have seen it: a second flush ballot would delete what
-                // was written since. See `docs/protocol/deletion.md#flushes`.
-                return self.end_flush(id, Err(OpError::Uncertain));
-            }
-            if sent.pending > 0 {
-                return;
-            }
-            // Deposed, and no replica has the flush, so it is safe to retry under a higher term.
-            flush.sent = None;
-            self.retake(id, over);
+            Some(Step::EndFlush(Ok(())))
+        } else if !sent.tracker.unreachable() {
+            Some(Step::Pause)
+        } else if flush.touched {
+            // Somebody may hold it, or have seen it: a second flush ballot would delete what
+            // was written since. See `docs/protocol/deletion.md#flushes`.
+            Some(Step::EndFlush(Err(OpError::Uncertain)))
         } else {
-            self.retry_partition(id);
+            // Once all have refused, no replica has the flush, so it is safe to retry under a higher term.
+            flush.sent.take_if(|sent| sent.pending == 0).map(|sent| Step::Retake(sent.ballot.promise()))
         }
     }
 
-    pub(crate) fn flush_timer(&mut self, id: PartitionId) {
-        let Some(deadline) = self.partition(id).and_then(|p| Some(p.flush.as_ref()?.deadline)) else {
-            return;
-        };
-        if self.is_late(id, deadline) {
-            let error = if self.flush_touched(id) { OpError::Uncertain } else { self.no_quorum(id) };
-            self.end_flush(id, Err(error));
-        } else if self.now >= deadline {
-            self.timers.set(self.now + self.tuning.replica_timeout, Timer::Flush(id));
-        }
+    /// Ends a flush that is late. One that has overtime is looked at again later.
+    pub(crate) fn timed_out(&self, reach: &Reach) -> Option<Step> {
+        let flush = self.flush.as_ref().filter(|flush| reach.clock.now() >= flush.deadline)?;
+        Some(match reach.is_late(flush.deadline) {
+            true if flush.touched || flush.sent.is_some() => Step::EndFlush(Err(OpError::Uncertain)),
+            true => Step::EndFlush(Err(reach.no_quorum())),
+            false => Step::WatchFlush,
+        })
     }
 
     /// Handles a flush whose epoch has ended. It is uncertain if any replica may hold it, because a
     /// second ballot could delete later writes.
-    pub(crate) fn cut_off_flush(&mut self, id: PartitionId) {
-        let Some(flush) = self.partition_mut(id).and_then(|p| p.flush.as_mut()) else { return };
-        let Some(sent) = flush.sent.take() else { return };
-        if flush.touched || sent.pending > 0 {
-            self.end_flush(id, Err(OpError::Uncertain));
-        }
+    pub(crate) fn cut_off(&mut self) -> Option<Step> {
+        let flush = self.flush.as_mut()?;
+        let sent = flush.sent.take()?;
+        (flush.touched || sent.pending > 0).then_some(Step::EndFlush(Err(OpError::Uncertain)))
     }
 
-    fn flush_touched(&self, id: PartitionId) -> bool {
-        self.partition(id).and_then(|p| p.flush.as_ref()).is_some_and(|f| f.touched || f.sent.is_some())
+    /// Answers the flush's requests, and reports the replicas that may lack it. Returns the promise under which it
+    /// is chosen, if it is, and the requests that came too late to share it.
+    pub(super) fn end(
+        &mut self,
+        partition: PartitionId,
+        group: &Group,
+        result: &Result<(), OpError>,
+        out: &mut Outbox,
+    ) -> Option<(Option<Promise>, Vec<FlushDone>)> {
+        let Flush { waiters, late, since, sent, .. } = self.flush.take()?;
+        let chosen = sent.filter(|_| result.is_ok());
+        for worker in group.everyone() {
+            // Replicas that may still answer are included. Storing a flush twice is harmless.
+            if let Some(FlushSent { ballot, clock, .. }) =
+                chosen.as_ref().filter(|s| !s.tracker.has_acked(worker))
+            {
+                out.missed.push((worker, Missed::Flush { partition, ballot: *ballot, clock: clock.clone() }));
+            } else if *result == Err(OpError::Uncertain) {
+                // Any replica may or may not hold the flush ballot.
+                out.missed.push((worker, Missed::UncertainFlush(partition)));
+            }
+        }
+        let complete = |done| Completion::Flush { done, result: result.clone(), since };
+        out.completions.extend(waiters.into_iter().map(complete));
+        Some((chosen.map(|sent| sent.ballot.promise()), late))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::parts::{group, key, ms, refused, row, stored, workers};
+
+    /// A flush with two requests, whose ballot has been sent to all replicas in round 1.
+    fn sent() -> Flusher {
+        let mut flusher = Flusher::default();
+        assert_eq!([(); 2].map(|()| flusher.request(Box::new(drop), ms(0), ms(100))), [true, false]);
+        flusher.begin((row(1).ballot, VectorClock::new()), &group());
+        assert!(matches!(flusher.send(&workers()), Some(Step::SendFlush { to, .. }) if to.len() == 3));
+        flusher
     }
 
-    fn end_flush(&mut self, id: PartitionId, result: Result<(), OpError>) {
-        let Some(partition) = self.partition_mut(id) else { return };
-        let Some(flush) = partition.flush.take() else { return };
-        partition.generation += 1;
-        let seen = partition.highest_promise();
-        let everyone = partition.group.everyone().into_iter();
-        match (&result, &flush.sent) {
-            (Ok(()), Some(sent)) => {
-                partition.flushed(sent.ballot.promise());
-                partition.filter.flushed();
-                // Include replicas that may still answer. Storing a flush twice is harmless.
-                let (ballot, clock) = (sent.ballot, &sent.clock);
-                let missed = || Missed::Flush { partition: id, ballot, clock: clock.clone() };
-                let lacking = everyone.filter(|worker| !sent.tracker.has_acked(*worker));
-                self.out.missed.extend(lacking.map(|worker| (worker, missed())));
-            }
-            // Any replica may or may not hold the flush ballot.
-            (Err(OpError::Uncertain), _) => {
-                self.out.missed.extend(everyone.map(|worker| (worker, Missed::UncertainFlush(id))));
-            }
-            _ => {}
-        }
-        for done in flush.waiters {
-            self.out.completions.push(Completion::Flush { done, result: result.clone(), since: flush.since });
-        }
-        if result.is_err() {
-            // The flush ballot may still land, so a new term fences it before the next base is read.
-            self.retake(id, seen);
-        }
-        for done in flush.late {
-            self.start_flush(id, done);
-        }
-        self.wake_waiting(id);
-        self.leave_unwanted(id);
+    #[test]
+    fn a_request_that_comes_after_the_ballot_does_not_share_it() {
+        let (mut flusher, mut out) = (sent(), Outbox::default());
+        assert!(!flusher.request(Box::new(drop), ms(1), ms(100)));
+        flusher.answered(1, 0, stored());
+        assert_eq!(flusher.answered(1, 1, stored()), Some(Step::EndFlush(Ok(()))));
+        let (chosen, late) = flusher.end(key("k").partition(), &group(), &Ok(()), &mut out).unwrap();
+        assert_eq!((chosen, late.len(), out.completions.len()), (Some(row(1).ballot.promise()), 1, 2));
+        assert!(matches!(out.missed[..], [(2, Missed::Flush { .. })]));
+    }
+
+    #[test]
+    fn a_refused_flush_is_tried_again_only_if_no_replica_can_hold_it() {
+        let last = |answer| {
+            let mut flusher = sent();
+            flusher.answered(1, 0, refused(Refusal::NotMember));
+            assert_eq!(flusher.answered(1, 1, refused(Refusal::NotMember)), None);
+            flusher.answered(1, 2, answer)
+        };
+        assert_eq!(last(refused(Refusal::NotMember)), Some(Step::Retake(row(1).ballot.promise())));
+        assert_eq!(last(Answer::Lost), Some(Step::EndFlush(Err(OpError::Uncertain))));
+        assert_eq!(sent().cut_off(), Some(Step::EndFlush(Err(OpError::Uncertain))));
     }
 }

@@ -61,7 +61,8 @@ fn a_workers_timeout_grows_with_its_unanswered_bytes() {
     sets.into_iter().for_each(|set| drop(set.take().unwrap().unwrap()));
     let ended = &world.cores[0].out.ended;
     assert!(ended.iter().all(|ended| ended.outcome == CallOutcome::Ok), "nothing was given up");
-    assert!(world.cores[0].bytes_in_flight.iter().all(|bytes| *bytes == 0));
+    assert_eq!(world.cores[0].in_flight(), (0, 0, 0));
+    world.cores[0].check_invariants();
 }
 
 #[test]

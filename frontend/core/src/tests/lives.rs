@@ -6,7 +6,7 @@ use std::time::Duration;
 use tercet_common::{Ballot, Content, Epoch, Incarnation, Promise, Row, Term, VectorClock, WorkerId};
 use tercet_proto::convert::{reply_from_wire, reply_to_wire, request_from_wire, request_to_wire};
 
-use super::super::partition::PUT_CLOCK_ENTRIES_MAX;
+use super::super::partition::ownership::PUT_CLOCK_ENTRIES_MAX;
 use super::super::{Core, Group};
 use super::world::{Packet, TUNING, World, key};
 

@@ -15,6 +15,7 @@ mod lives;
 mod mutants;
 mod overtaken;
 mod paged;
+pub(crate) mod parts;
 mod random;
 mod reconfigured;
 mod replica;

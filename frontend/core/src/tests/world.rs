@@ -13,7 +13,7 @@ use super::super::{CallId, Core, FilterBudget, Group, Outgoing, Packing, Tuning,
 use super::replica::Replica;
 use crate::op::{Change, Found, Op, OpError, ReadLevel, ReadOp, Update, WriteOp, Written};
 
-pub(super) const TUNING: Tuning = Tuning {
+pub(crate) const TUNING: Tuning = Tuning {
     hedge_after: Duration::from_millis(50),
     replica_timeout: Duration::from_millis(500),
     request_timeout: Duration::from_secs(5),
@@ -244,7 +244,7 @@ pub(super) fn to(worker: WorkerIx) -> impl Fn(&Packet) -> bool {
     move |packet| matches!(packet, Packet::Request { worker: w, .. } if *w == worker)
 }
 
-pub(super) fn key(name: &str) -> Key {
+pub(crate) fn key(name: &str) -> Key {
     Key::new(Database::ZERO, name.to_owned()).unwrap()
 }
 
