@@ -40,6 +40,8 @@ pub(in crate::up) struct Server {
     config: PathBuf,
     hba: PathBuf,
     ident: PathBuf,
+    /// The seconds between two visits of autovacuum.
+    naptime: u32,
 }
 
 impl Server {
@@ -51,6 +53,7 @@ impl Server {
             config: config.join(format!("{worker}.conf")),
             hba: config.join("pg_hba.conf"),
             ident: config.join("pg_ident.conf"),
+            naptime: naptime_of(worker),
         }
     }
 
@@ -92,8 +95,12 @@ impl Server {
             path.strip_prefix(dir.root())
                 .map_or_else(|_| path.display().to_string(), |p| p.display().to_string())
         };
-        let settings =
-            settings(&self.socket_dir, PostgresSettings::for_memory(memory), cfg!(target_os = "macos"));
+        let settings = settings(
+            &self.socket_dir,
+            self.naptime,
+            PostgresSettings::for_memory(memory),
+            cfg!(target_os = "macos"),
+        );
         dir.write(&relative(&self.config), settings.as_bytes(), 0o644)?;
         dir.write(
             &relative(&self.hba),
@@ -137,8 +144,15 @@ fn quoted(path: &Path) -> String {
     format!("'{}'", path.display().to_string().replace('\\', "\\\\").replace('\'', "\\'"))
 }
 
+/// Returns about a minute, but a different time for each of five successive workers, such as `w1` to `w5`. Their servers
+/// start together and get the same writes, so they would otherwise all vacuum at the same moment.
+fn naptime_of(worker: &str) -> u32 {
+    let number: u32 = worker.trim_start_matches('w').parse().unwrap_or_default();
+    47 + number % 5 * 6
+}
+
 /// The server's configuration file: where it listens and logs, and its tuning.
-fn settings(socket_dir: &Path, tuning: PostgresSettings, macos: bool) -> String {
+fn settings(socket_dir: &Path, naptime: u32, tuning: PostgresSettings, macos: bool) -> String {
     // On macOS, every other method leaves commits in the drive's cache.
     let sync_method = if macos { "wal_sync_method = fsync_writethrough\n" } else { "" };
     let socket_dir = listed(socket_dir);
@@ -152,6 +166,10 @@ unix_socket_directories = {socket_dir}
 unix_socket_permissions = 0700
 
 {tuning}
+
+# All workers' commits wait for this one disk, so their vacuums come at different times and at half speed.
+autovacuum_naptime = {naptime}s
+autovacuum_vacuum_cost_limit = 100
 
 {sync_method}timezone = 'UTC'
 lc_messages = 'C'
@@ -171,11 +189,20 @@ mod tests {
 
     #[test]
     fn durable_settings_stay_untouched() {
-        let text = settings(Path::new("/run/it's"), PostgresSettings::for_memory(None), false);
+        let text = settings(Path::new("/run/it's"), 60, PostgresSettings::for_memory(None), false);
         assert!(text.contains("unix_socket_directories = '\"/run/it''s\"'\n"));
         for name in ["fsync", "synchronous_commit", "full_page_writes", "commit_delay", "wal_sync_method"] {
             assert!(!text.lines().any(|line| line.starts_with(name)), "{name}");
         }
+    }
+
+    #[test]
+    fn the_first_vacuums_of_neighbouring_workers_are_seconds_apart() {
+        let mut visits = Vec::from_iter(
+            (1..=4).flat_map(|n| (1..=3).map(move |visit| visit * naptime_of(&format!("w{n}")))),
+        );
+        visits.sort_unstable();
+        assert!(visits.windows(2).all(|pair| pair[1] - pair[0] >= 5), "{visits:?}");
     }
 
     #[test]
@@ -188,7 +215,7 @@ mod tests {
 
     #[test]
     fn commits_flush_the_drive_s_cache_on_macos() {
-        let text = settings(Path::new("/run"), PostgresSettings::for_memory(None), true);
+        let text = settings(Path::new("/run"), 60, PostgresSettings::for_memory(None), true);
         assert!(text.contains("\nwal_sync_method = fsync_writethrough\n"));
     }
 }
