@@ -151,8 +151,9 @@ impl KeyQueue {
         reach: &Reach,
         out: &mut Outbox,
     ) -> Option<Box<Batch>> {
-        let mut batch =
-            if let Phase::Waiting(waited) = self.leave() { waited.or(restarted) } else { restarted };
+        let waited = if let Phase::Waiting(waited) = self.leave() { waited } else { None };
+        debug_assert!(waited.is_none() || restarted.is_none(), "a key has one batch");
+        let mut batch = waited.or(restarted);
         if let Some(late) = batch.take_if(|batch| reach.is_late(batch.deadline())) {
             late.fail(reach.no_quorum(), reach.group(), out);
         }
@@ -177,9 +178,9 @@ impl KeyQueue {
         clock: ExpiryClock,
     ) -> Option<impl Iterator<Item = CachedRead> + use<>> {
         let is_read = |queued: &Queued| matches!(&queued.item, Item::Confirm { op, .. } if op.level == ReadLevel::Quorum);
-        let only_reads = !self.waiting.is_empty() && self.waiting.iter().all(is_read);
+        let only_reads = || !self.waiting.is_empty() && self.waiting.iter().all(is_read);
         let serves = |last: &mut LastPut| {
-            only_reads && last.generation == stamp.generation && !clock.has_expired(&last.row)
+            last.generation == stamp.generation && only_reads() && !clock.has_expired(&last.row)
         };
         let LastPut { row, holders, .. } = self.last_put.take_if(serves)?;
         let row = Arc::new(row);

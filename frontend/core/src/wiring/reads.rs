@@ -220,10 +220,11 @@ impl Core {
         event: impl FnOnce(&mut Read, &Reach, &KeyQueues, &mut Outbox) -> Step,
     ) {
         let Some(read) = self.reads.get_mut(id) else { return };
-        let reach = reach!(self, read.op().key.partition());
+        let at = read.op().key.partition();
+        let reach = reach!(self, at);
         let step = event(read, reach, &self.queues, &mut self.out);
         if let Some((row, stale)) = read.unchosen_repair(reach.group()) {
-            self.repair(&row, &stale);
+            self.repair(at, &row, &stale);
         }
         self.follow_read(id, step);
     }
@@ -259,7 +260,7 @@ impl Core {
         {
             self.cache.keep(key, generation, row.as_ref(), holders);
         }
-        row.iter().for_each(|row| self.repair(row, &stale));
+        row.iter().for_each(|row| self.repair(key.partition(), row, &stale));
         if read.op().level == ReadLevel::Quorum {
             self.note_read(key, row.as_ref());
         }
@@ -277,8 +278,7 @@ impl Core {
     }
 
     /// Read repair: re-sends the chosen version to replicas that were seen to lack it.
-    fn repair(&mut self, row: &Row, stale: &[WorkerIx]) {
-        let id = row.key.partition();
+    fn repair(&mut self, id: PartitionId, row: &Row, stale: &[WorkerIx]) {
         for worker in stale {
             let epoch = self.partitions[id].group.epoch;
             let request = ReplicaRequest::Replicate { row: row.clone(), chosen: true, epoch };

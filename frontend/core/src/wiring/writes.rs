@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tercet_common::{Content, Row};
+use tercet_common::{Content, PartitionId, Row};
 
 use super::Core;
 use crate::arena::Id;
@@ -45,7 +45,9 @@ impl Core {
 
     /// Starts a key queue's next step, unless one is running. A `restarted` batch goes first, from its base read.
     pub(super) fn advance(&mut self, id: Id, restarted: Option<Box<Batch>>) {
-        let Some(queue) = self.queues.get_mut(id).filter(|queue| !queue.is_busy()) else { return };
+        let Some(queue) = self.queues.get_mut(id).filter(|queue| !queue.is_busy()) else {
+            return debug_assert!(restarted.is_none(), "a batch starts over only in its own, idle queue");
+        };
         let partition = queue.key().partition();
         if let Some(partition) = self.partitions.get_mut(partition) {
             partition.stop_waiting(id);
@@ -228,8 +230,8 @@ impl Core {
                 // A batch that starts over keeps its turn.
                 let has_ended = matches!(outcome, Outcome::Done | Outcome::Failed(_));
                 match outcome {
-                    Outcome::Done => self.put_stored(id, put),
-                    outcome => self.put_abandoned(id, *put, outcome),
+                    Outcome::Done => self.put_stored(id, at, put),
+                    outcome => self.put_abandoned(id, at, *put, outcome),
                 }
                 let step =
                     self.partitions.get_mut(at).and_then(|p| p.put_ended(&mut self.sequence, &self.workers));
@@ -247,7 +249,9 @@ impl Core {
     /// Passes the base that a quorum has shown to the owner cache, the Bloom filter and the batch.
     fn base_found(&mut self, id: Id, base: Base) {
         let Some(at) = self.queues.get(id).map(|queue| queue.key().partition()) else { return };
-        let Some((key, row, holders)) = base.found(&self.partitions[at].group) else { return };
+        let Some((key, row, holders)) = base.found(&self.partitions[at].group) else {
+            return debug_assert!(false, "a base is found for some operation, and by some answer");
+        };
         for (worker, request) in base.clock_conflicts() {
             self.out.counts.clock_conflicts += 1;
             self.call_each(&[worker], Target::Repair(at), request);
@@ -267,8 +271,8 @@ impl Core {
     }
 
     /// Acknowledges a put that a quorum has stored, and tells the parts that remember versions.
-    fn put_stored(&mut self, id: Id, put: Box<Put>) {
-        let Some(partition) = self.partitions.get_mut(put.row().key.partition()) else { return };
+    fn put_stored(&mut self, id: Id, at: PartitionId, put: Box<Put>) {
+        let Some(partition) = self.partitions.get_mut(at) else { return };
         let now = self.clock.now();
         let stored = put.acknowledge(&partition.group, &mut self.workers, now, &mut self.out);
         let row = &stored.row;
@@ -290,9 +294,8 @@ impl Core {
 
     /// Fails the batch of an unacknowledged put, or starts it over. If a failed put may still land, the partition gets
     /// a new term before anything else is read or written.
-    fn put_abandoned(&mut self, id: Id, put: Put, outcome: Outcome) {
+    fn put_abandoned(&mut self, id: Id, at: PartitionId, put: Put, outcome: Outcome) {
         let (key, promise) = (&put.row().key, put.row().ballot.promise());
-        let at = key.partition();
         // No read has used the cached version meanwhile, because the key was busy.
         self.cache.forget(key);
         if let Some(partition) = self.partitions.get_mut(at).filter(|_| put.may_be_stored()) {
