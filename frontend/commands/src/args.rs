@@ -162,11 +162,16 @@ impl Args {
         number.ok_or(CommandError::text(refusal))
     }
 
+    /// Takes the next argument as a count, like [`Self::next_at_least`] with a `min` that is not negative.
+    pub(crate) fn next_count(&mut self, min: i64, refusal: &'static str) -> Result<usize, CommandError> {
+        Ok(usize::try_from(self.next_at_least(min, refusal)?).unwrap_or(usize::MAX))
+    }
+
     /// Takes the number of a LIMIT option, up to which the members of an intersection are counted. A limit of
     /// 0 means all, and becomes `usize::MAX`.
     pub fn next_limit(&mut self) -> Result<usize, CommandError> {
-        let limit = self.next_at_least(0, "ERR LIMIT can't be negative")?;
-        Ok(if limit == 0 { usize::MAX } else { usize::try_from(limit).unwrap_or(usize::MAX) })
+        let limit = self.next_count(0, "ERR LIMIT can't be negative")?;
+        Ok(if limit == 0 { usize::MAX } else { limit })
     }
 
     /// Takes the next argument if it is this keyword, in any case.
@@ -176,6 +181,12 @@ impl Args {
             self.args.next();
         }
         hit
+    }
+
+    /// Takes the next argument if it is one of the keywords in `choices`, in any case, and returns the value
+    /// that goes with it.
+    pub fn take_choice<T: Copy>(&mut self, choices: &[(&str, T)]) -> Option<T> {
+        choices.iter().find(|(keyword, _)| self.take_keyword(keyword)).map(|(_, value)| *value)
     }
 
     /// Returns the "wrong number of arguments" error for this command. Some commands report surplus arguments

@@ -38,11 +38,7 @@ impl Parsed {
     /// Parses a number in C's grammar, without surrounding space, such as `-1`, `.5`, `3.0e3`, `0x1.8p3` or
     /// `+inf`.
     pub fn parse(text: &[u8]) -> Option<Self> {
-        let (negative, unsigned) = match text {
-            [b'-', rest @ ..] => (true, rest),
-            [b'+', rest @ ..] => (false, rest),
-            rest => (false, rest),
-        };
+        let (negative, unsigned) = split_sign(text);
         if unsigned.eq_ignore_ascii_case(b"inf") || unsigned.eq_ignore_ascii_case(b"infinity") {
             return Some(Self::Infinite);
         }
@@ -85,16 +81,20 @@ pub(crate) fn scan(text: &[u8], radix: u32, mark: u8) -> Option<(Vec<u8>, i64, i
 
 /// Parses a signed exponent, and clamps it to a size at which every number is out of range anyway.
 fn parse_exponent(text: &[u8]) -> Option<i64> {
-    let (sign, digits) = match text {
-        [b'-', rest @ ..] => (-1, rest),
-        [b'+', rest @ ..] => (1, rest),
-        rest => (1, rest),
-    };
+    let (negative, digits) = split_sign(text);
     if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
         return None;
     }
     let size = digits.iter().fold(0_i64, |n, d| (n * 10 + i64::from(d - b'0')).min(1_000_000));
-    Some(sign * size)
+    Some(if negative { -size } else { size })
+}
+
+/// Splits off a leading sign, and tells whether it is a minus.
+fn split_sign(text: &[u8]) -> (bool, &[u8]) {
+    match text {
+        [sign @ (b'-' | b'+'), rest @ ..] => (*sign == b'-', rest),
+        _ => (false, text),
+    }
 }
 
 impl Decimal {

@@ -4,8 +4,7 @@ use hashbrown::HashMap;
 
 use crate::{Args, CommandError, Random, Reply, View};
 
-pub(crate) const OUT_OF_RANGE: CommandError =
-    CommandError::Text(std::borrow::Cow::Borrowed("ERR value is out of range"));
+const OUT_OF_RANGE: CommandError = CommandError::fixed("ERR value is out of range");
 
 /// Takes the number of random members to draw. A negative number means that a member may be drawn more than
 /// once.
@@ -14,6 +13,17 @@ pub(crate) fn next_count(args: &mut Args) -> Result<i64, CommandError> {
     let refused =
         "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807";
     if count == i64::MIN { Err(CommandError::text(refused)) } else { Ok(count) }
+}
+
+/// Takes the arguments `count [keyword]` of HRANDFIELD and ZRANDMEMBER. Returns the count, and whether the
+/// keyword asks for each member's value too.
+pub(crate) fn next_count_with(args: &mut Args, keyword: &str) -> Result<(i64, bool), CommandError> {
+    let (count, with_values) = (next_count(args)?, args.take_keyword(keyword));
+    args.finish()?;
+    if with_values && count.unsigned_abs() > i64::MAX.unsigned_abs() / 2 {
+        return Err(OUT_OF_RANGE);
+    }
+    Ok((count, with_values))
 }
 
 /// Draws random members from a collection of `len` members. A positive `count` draws that many different

@@ -35,6 +35,7 @@ pub mod hyperloglog;
 mod index;
 pub mod json;
 pub mod list;
+mod pop;
 pub mod rdb;
 mod reply;
 mod scan;
@@ -65,7 +66,7 @@ pub use self::spec::{
     ValueType,
 };
 pub use self::view::{Change, Entry, Limits, Outline, Random, Slot, View};
-pub use self::wait::{Awaited, Bookmark, Wait};
+pub use self::wait::{Awaited, Bookmark, Wait, next_millis};
 
 /// The command table's rows for all data commands, with one slice for each group.
 pub static GROUPS: &[&[&Command]] = &[

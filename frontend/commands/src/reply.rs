@@ -60,6 +60,16 @@ impl Reply {
         Self::Integer(i64::try_from(len).unwrap_or(i64::MAX))
     }
 
+    /// Creates an integer reply. A number above `i64::MAX` is reported as that maximum.
+    pub fn unsigned(number: u64) -> Self {
+        Self::Integer(i64::try_from(number).unwrap_or(i64::MAX))
+    }
+
+    /// Creates a map whose keys are the given names, as bulk strings.
+    pub fn fields(fields: impl IntoIterator<Item = (&'static str, Self)>) -> Self {
+        Self::Map(fields.into_iter().map(|(name, value)| (Self::bulk(name), value)).collect())
+    }
+
     pub fn array(items: impl IntoIterator<Item = Self>) -> Self {
         Self::Array(items.into_iter().collect())
     }
@@ -78,11 +88,16 @@ pub enum CommandError {
 }
 
 impl CommandError {
-    pub const SYNTAX: Self = Self::Text(Cow::Borrowed("ERR syntax error"));
-    pub const NOT_AN_INTEGER: Self = Self::Text(Cow::Borrowed("ERR value is not an integer or out of range"));
-    pub const NOT_A_FLOAT: Self = Self::Text(Cow::Borrowed("ERR value is not a valid float"));
+    pub const SYNTAX: Self = Self::fixed("ERR syntax error");
+    pub const NOT_AN_INTEGER: Self = Self::fixed("ERR value is not an integer or out of range");
+    pub const NOT_A_FLOAT: Self = Self::fixed("ERR value is not a valid float");
     pub const WRONG_TYPE: Self =
-        Self::Text(Cow::Borrowed("WRONGTYPE Operation against a key holding the wrong kind of value"));
+        Self::fixed("WRONGTYPE Operation against a key holding the wrong kind of value");
+
+    /// Creates an error like [`Self::text`], where a constant is needed.
+    pub const fn fixed(text: &'static str) -> Self {
+        Self::Text(Cow::Borrowed(text))
+    }
 
     pub fn text(text: impl Into<Cow<'static, str>>) -> Self {
         Self::Text(text.into())

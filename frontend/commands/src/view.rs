@@ -88,15 +88,13 @@ impl Slot {
     /// Creates a slot that shows only the value's type, length and expiry, for a command that asked for no
     /// more.
     pub fn outline(key: Key, outline: Outline) -> Self {
-        let part = Some((outline, Shown::Nothing));
-        Self { key, entry: None, part, is_written: false, is_new: false, edits_before: 0, has_event: false }
+        Self { part: Some((outline, Shown::Nothing)), is_new: false, ..Self::whole(key, None) }
     }
 
     /// Creates a slot that shows only the bytes of a string from `offset` on, as many as the command asked
     /// for.
     pub fn slice(key: Key, outline: Outline, offset: usize, bytes: Bytes) -> Self {
-        let part = Some((outline, Shown::Slice(offset, bytes)));
-        Self { key, entry: None, part, is_written: false, is_new: false, edits_before: 0, has_event: false }
+        Self { part: Some((outline, Shown::Slice(offset, bytes))), ..Self::outline(key, outline) }
     }
 
     /// Returns the command's change to the key. Empty collections and values whose time has passed are

@@ -89,8 +89,8 @@ pub(crate) fn timeout_first(mut args: Args, parse: Parse, awaited: Awaited) -> R
     Ok(call.waiting(wait))
 }
 
-/// Takes the timeout of XREAD, in whole milliseconds. Zero means no timeout, and gives `None`.
-pub(crate) fn next_millis(args: &mut Args) -> Result<Option<Duration>, CommandError> {
+/// Takes the timeout of XREAD or WAIT, in whole milliseconds. Zero means no timeout, and gives `None`.
+pub fn next_millis(args: &mut Args) -> Result<Option<Duration>, CommandError> {
     let millis = parse_i64(&args.next_bytes()?);
     let millis = millis.ok_or(CommandError::text("ERR timeout is not an integer or out of range"))?;
     let millis = u64::try_from(millis).map_err(|_| CommandError::text("ERR timeout is negative"))?;

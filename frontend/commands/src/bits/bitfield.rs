@@ -136,15 +136,8 @@ impl Operation {
 }
 
 fn parse_overflow(args: &mut Args) -> Result<Overflow, CommandError> {
-    if args.take_keyword("WRAP") {
-        Ok(Overflow::Wrap)
-    } else if args.take_keyword("SAT") {
-        Ok(Overflow::Saturate)
-    } else if args.take_keyword("FAIL") {
-        Ok(Overflow::Fail)
-    } else {
-        Err(CommandError::text("ERR Invalid OVERFLOW type specified"))
-    }
+    let choices = [("WRAP", Overflow::Wrap), ("SAT", Overflow::Saturate), ("FAIL", Overflow::Fail)];
+    args.take_choice(&choices).ok_or(CommandError::text("ERR Invalid OVERFLOW type specified"))
 }
 
 /// Parses a BITFIELD offset to a bit position. `17` is bit 17, and `#17` is field number 17 of this type's

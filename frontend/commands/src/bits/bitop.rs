@@ -1,12 +1,11 @@
 //! The command BITOP.
 
 use bytes::Bytes;
-use tercet_common::pages;
+use tercet_common::{Value, pages};
 
 use super::{BYTES_PER_WORK, READ_BYTES, ROW};
 use crate::{
-    Args, Call, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax,
-    Tips, View,
+    Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Syntax, Tips, View,
 };
 
 pub(super) static BITOP: Command = Command {
@@ -132,14 +131,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
     }
     Ok(Call::new(std::iter::once(destination).chain(sources), move |view| {
         let result = combine(view, operation)?;
-        let reply = Reply::length(result.len());
-        if result.is_empty() {
-            view.delete(0);
-        } else {
-            view.set(0, Entry::string(result, None));
-        }
-        view.notify_stored(0, Event::SET);
-        Ok(reply)
+        Ok(view.store_result(0, result.len(), Value::String(result.into()), Event::SET))
     }))
 }
 

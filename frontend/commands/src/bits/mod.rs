@@ -34,8 +34,7 @@ const READ_BYTES: usize = 32 * 1024;
 /// The number of bytes whose processing counts as one record for [`tercet_common::pages::spend`].
 const BYTES_PER_WORK: usize = 32;
 
-const BIT_OFFSET: CommandError =
-    CommandError::Text(std::borrow::Cow::Borrowed("ERR bit offset is not an integer or out of range"));
+const BIT_OFFSET: CommandError = CommandError::fixed("ERR bit offset is not an integer or out of range");
 
 /// Converts a client's number to a bit offset, and fails unless that bit lies within a value of legal size.
 fn bit_offset(number: i64, limits: Limits) -> Result<usize, CommandError> {

@@ -14,15 +14,9 @@ pub(super) enum Unit {
 impl Unit {
     /// Parses the optional last argument `BYTE` or `BIT`. The default is bytes.
     pub(super) fn parse(args: &mut Args) -> Result<Self, CommandError> {
-        let unit = if args.is_empty() || args.take_keyword("BYTE") {
-            Self::Byte
-        } else if args.take_keyword("BIT") {
-            Self::Bit
-        } else {
-            return Err(CommandError::SYNTAX);
-        };
+        let unit = args.take_choice(&[("BYTE", Self::Byte), ("BIT", Self::Bit)]);
         args.finish()?;
-        Ok(unit)
+        Ok(unit.unwrap_or(Self::Byte))
     }
 
     fn bits(self) -> usize {

@@ -6,8 +6,6 @@ mod read;
 #[cfg(test)]
 mod tests;
 
-use std::borrow::Cow;
-
 use super::{Category, Command, CommandError, Flag, Keys, Syntax, Tips};
 
 /// The name under which Redis lists its Bloom filter module. It is also the group of these commands in
@@ -59,7 +57,7 @@ static WRITE: Command = Command {
 };
 
 const fn error(text: &'static str) -> CommandError {
-    CommandError::Text(Cow::Borrowed(text))
+    CommandError::fixed(text)
 }
 
 const NOT_FOUND: CommandError = error("ERR not found");

@@ -21,7 +21,7 @@ pub(super) static COPY: Command = Command {
 };
 
 pub(super) const SAME_KEY: CommandError =
-    CommandError::Text(std::borrow::Cow::Borrowed("ERR source and destination objects are the same"));
+    CommandError::fixed("ERR source and destination objects are the same");
 
 fn parse(mut args: Args) -> Result<Call, CommandError> {
     let (source, mut destination) = (args.next_key()?, args.next_key()?);

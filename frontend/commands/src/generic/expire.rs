@@ -68,9 +68,9 @@ pub(super) static PERSIST: Command = Command {
     ..EXPIRE
 };
 
-/// The options NX, XX, GT and LT of EXPIRE, which decide whether the key gets the new expiry.
+/// The options NX, XX, GT and LT of EXPIRE and HEXPIRE, which decide whether a key or field gets the new expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-struct Condition {
+pub(crate) struct Condition {
     /// NX: the expiry is set only if the key has none.
     nx: bool,
     /// XX: the expiry is set only if the key already has one.
@@ -83,20 +83,19 @@ struct Condition {
 }
 
 impl Condition {
+    /// Takes the next argument if it is one of the options, and tells whether it was.
+    pub(crate) fn take(&mut self, args: &mut Args) -> bool {
+        let mut options =
+            [("NX", &mut self.nx), ("XX", &mut self.xx), ("GT", &mut self.gt), ("LT", &mut self.lt)];
+        let said = options.iter_mut().find(|(word, _)| args.take_keyword(word));
+        said.map(|(_, is_set)| **is_set = true).is_some()
+    }
+
     fn parse(args: &mut Args) -> Result<Self, CommandError> {
         let mut this = Self::default();
-        while let Some(option) = args.peek().cloned() {
-            if args.take_keyword("NX") {
-                this.nx = true;
-            } else if args.take_keyword("XX") {
-                this.xx = true;
-            } else if args.take_keyword("GT") {
-                this.gt = true;
-            } else if args.take_keyword("LT") {
-                this.lt = true;
-            } else {
-                return Err(CommandError::text(format!("ERR Unsupported option {}", quoted(&option))));
-            }
+        while this.take(args) {}
+        if let Some(option) = args.peek() {
+            return Err(CommandError::text(format!("ERR Unsupported option {}", quoted(option))));
         }
         if this.nx && (this.xx || this.gt || this.lt) {
             return Err(CommandError::text(
@@ -109,7 +108,7 @@ impl Condition {
         Ok(this)
     }
 
-    fn allows(self, old: Option<UnixMillis>, new: UnixMillis) -> bool {
+    pub(crate) fn allows(self, old: Option<UnixMillis>, new: UnixMillis) -> bool {
         let refused = self.nx && old.is_some()
             || self.xx && old.is_none()
             || self.gt && old.is_none_or(|old| new <= old)

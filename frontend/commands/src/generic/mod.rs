@@ -5,7 +5,7 @@ mod del;
 mod dump;
 pub(crate) mod encoding;
 mod exists;
-mod expire;
+pub(crate) mod expire;
 mod object;
 mod rename;
 mod ttl;

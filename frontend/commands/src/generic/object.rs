@@ -87,15 +87,15 @@ static HELP: Command = Command {
     ..Command::HELP
 };
 
-const NO_LFU: CommandError = CommandError::Text(std::borrow::Cow::Borrowed(
+const NO_LFU: CommandError = CommandError::fixed(
     "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when switching \
      between policies at runtime LRU and LFU data will take some time to adjust.",
-));
+);
 
-const NO_LRU: CommandError = CommandError::Text(std::borrow::Cow::Borrowed(
+const NO_LRU: CommandError = CommandError::fixed(
     "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when switching \
      between policies at runtime LRU and LFU data will take some time to adjust.",
-));
+);
 
 fn idle_time(view: &View<'_>, _: &Value) -> Result<Reply, CommandError> {
     match view.server.usage(view.key(0), view.now()) {

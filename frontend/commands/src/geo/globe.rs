@@ -58,6 +58,12 @@ pub struct Unit {
     meters: f64,
 }
 
+impl Default for Unit {
+    fn default() -> Self {
+        Self::METERS
+    }
+}
+
 impl Unit {
     pub(super) const METERS: Self = Self { meters: 1.0 };
     pub(super) const KILOMETERS: Self = Self { meters: 1_000.0 };

@@ -27,7 +27,7 @@ pub(super) enum Order {
     Farthest,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Query {
     /// The area to search. It is `None` if its position depends on a member and the sorted set does not
     /// exist.
@@ -54,18 +54,7 @@ pub(super) fn parse(
     mut args: Args,
     set: Option<&SortedSet>,
 ) -> Result<Query, CommandError> {
-    let mut query = Query {
-        area: None,
-        unit: Unit::METERS,
-        order: None,
-        count: None,
-        any: false,
-        with_distance: false,
-        with_score: false,
-        with_coordinates: false,
-        destination: None,
-        store_distance: false,
-    };
+    let mut query = Query::default();
     // A center may be given and yet unknown, if there is no set in which to look for the member.
     let (mut is_center_said, mut center, mut shape) = (false, None, None);
     match form {

@@ -6,6 +6,7 @@ use tercet_common::value::{Field, Hash};
 
 use super::ROW;
 use super::fields::{BAD_COUNT, Expiry, next_fields, options_first};
+use crate::generic::expire::Condition;
 use crate::ttl::{Base, Unit};
 use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
@@ -64,40 +65,6 @@ pub(super) static HPERSIST: Command = Command {
     ..HEXPIRE
 };
 
-/// The condition under which a hash field gets a new expiry. A field without an expiry counts as expiring
-/// last.
-#[derive(Clone, Copy)]
-enum Condition {
-    Always,
-    WithoutExpiry,
-    WithExpiry,
-    Later,
-    Earlier,
-}
-
-impl Condition {
-    fn take(args: &mut Args) -> Self {
-        let words = [
-            ("NX", Self::WithoutExpiry),
-            ("XX", Self::WithExpiry),
-            ("GT", Self::Later),
-            ("LT", Self::Earlier),
-        ];
-        let said = words.into_iter().find(|(word, _)| args.take_keyword(word));
-        said.map_or(Self::Always, |(_, condition)| condition)
-    }
-
-    fn allows(self, old: Option<UnixMillis>, new: UnixMillis) -> bool {
-        match self {
-            Self::Always => true,
-            Self::WithoutExpiry => old.is_none(),
-            Self::WithExpiry => old.is_some(),
-            Self::Later => old.is_some_and(|old| new > old),
-            Self::Earlier => old.is_none_or(|old| new < old),
-        }
-    }
-}
-
 struct Request {
     expiry: Expiry,
     condition: Condition,
@@ -107,7 +74,9 @@ struct Request {
 impl Request {
     fn parse(mut args: Args, unit: Unit, base: Base, command: &'static str) -> Result<Self, CommandError> {
         let expiry = Expiry::next(&mut args, unit, base, command)?;
-        let condition = Condition::take(&mut args);
+        // Unlike EXPIRE, these commands take at most one option.
+        let mut condition = Condition::default();
+        condition.take(&mut args);
         let fields = next_fields(&mut args, "ERR Parameter `numFields` should be greater than 0")?;
         Ok(Self { expiry, condition, fields })
     }

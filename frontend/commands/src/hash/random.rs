@@ -2,7 +2,7 @@
 
 use super::ROW;
 use super::read::pair;
-use crate::draw::{OUT_OF_RANGE, draw, next_count};
+use crate::draw::{draw, next_count_with};
 use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static HRANDFIELD: Command = Command {
@@ -32,14 +32,7 @@ fn hrandfield(mut args: Args) -> Result<Call, CommandError> {
             Ok(fields.at(place).map_or(Reply::Null, |field| pair(field).0))
         }));
     }
-    let count = next_count(&mut args)?;
-    let with_values = !args.is_empty();
-    if args.len() > 1 || with_values && !args.take_keyword("WITHVALUES") {
-        return Err(CommandError::SYNTAX);
-    }
-    if with_values && count.unsigned_abs() > i64::MAX.unsigned_abs() / 2 {
-        return Err(OUT_OF_RANGE);
-    }
+    let (count, with_values) = next_count_with(&mut args, "WITHVALUES")?;
     Ok(Call::read(key, move |view| {
         let Some(fields) = view.hash(0)?.map(|hash| hash.live(view.now())) else {
             return Ok(Reply::Array(Vec::new()));

@@ -30,9 +30,8 @@ pub(super) static HSETEX: Command = Command {
     ..ROW
 };
 
-const ONLY_ONE_TIME: CommandError = CommandError::Text(std::borrow::Cow::Borrowed(
-    "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified",
-));
+const ONLY_ONE_TIME: CommandError =
+    CommandError::fixed("ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified");
 
 #[derive(Clone, Copy)]
 enum Retime {
@@ -58,9 +57,7 @@ impl Options {
             if take_presence(args, &mut options.must_exist)? {
                 continue;
             }
-            let existing =
-                [("FNX", false), ("FXX", true)].into_iter().find(|(word, _)| args.take_keyword(word));
-            if let Some((_, existing)) = existing {
+            if let Some(existing) = args.take_choice(&[("FNX", false), ("FXX", true)]) {
                 if options.existing.replace(existing).is_some() {
                     return Err(CommandError::text("ERR Only one of FXX or FNX arguments can be specified"));
                 }

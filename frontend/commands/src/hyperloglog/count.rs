@@ -27,15 +27,15 @@ pub(super) static PFCOUNT: Command = Command {
     ..ROW
 };
 
-fn pfcount(args: Args) -> Result<Call, CommandError> {
-    let keys = super::keys(args)?;
+fn pfcount(mut args: Args) -> Result<Call, CommandError> {
+    let keys = args.rest_as_keys()?;
     Ok(Call::new(keys.into_iter().map(KeyUse::read), |view| {
         let count = if view.places().len() == 1 {
             super::sketch(view, 0)?.map_or(Ok(0), |sketch| sketch.count())?
         } else {
             count_union(view)?
         };
-        Ok(Reply::Integer(i64::try_from(count).unwrap_or(i64::MAX)))
+        Ok(Reply::unsigned(count))
     }))
 }
 

@@ -6,8 +6,8 @@ use super::ROW;
 use super::estimate::REGISTERS;
 use super::sketch::{Encoding, Sketch};
 use crate::{
-    Access, Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax,
-    Tips, View,
+    Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax, Tips,
+    View,
 };
 
 pub(super) static PFMERGE: Command = Command {
@@ -29,9 +29,9 @@ const PIECE_BYTES: usize = 64;
 /// The most pieces that are written in place. If more differ, the value is replaced.
 const PIECES_MAX: usize = 32;
 
-fn pfmerge(args: Args) -> Result<Call, CommandError> {
-    let mut keys: Vec<_> = super::keys(args)?.into_iter().map(KeyUse::read).collect();
-    keys[0].access = Access::Update;
+fn pfmerge(mut args: Args) -> Result<Call, CommandError> {
+    let destination = KeyUse::update(args.next_key()?);
+    let keys = [destination].into_iter().chain(args.rest_as_keys()?.into_iter().map(KeyUse::read));
     Ok(Call::new(keys, |view| {
         view.notify_miss(0);
         let old = view.string(0)?;

@@ -15,10 +15,8 @@ mod selftest;
 mod sketch;
 mod sparse;
 
-use tercet_common::Key;
-
 use self::sketch::Sketch;
-use super::{Args, Category, Command, CommandError, View};
+use super::{Category, Command, CommandError, View};
 
 /// The command table's rows for the HyperLogLog commands.
 pub static COMMANDS: &[&Command] =
@@ -30,13 +28,4 @@ static ROW: Command = Command::template("hyperloglog", &[Category::HyperLogLog])
 /// Parses the sketch stored in key number `at`, or returns `None` if the key does not exist.
 fn sketch(view: &View<'_>, at: usize) -> Result<Option<Sketch>, CommandError> {
     view.string(at)?.map(|bytes| Sketch::parse(&bytes)).transpose()
-}
-
-/// Takes all arguments as keys, of which there must be at least one.
-fn keys(mut args: Args) -> Result<Vec<Key>, CommandError> {
-    let mut keys = vec![args.next_key()?];
-    while !args.is_empty() {
-        keys.push(args.next_key()?);
-    }
-    Ok(keys)
 }

@@ -74,18 +74,12 @@ fn edit_arrays(
     new_bytes: usize,
     mut change: impl FnMut(&mut Editor<'_>, &[u32], Node, usize) -> Result<Reply, CommandError>,
 ) -> Result<Reply, CommandError> {
-    let results = edit_each(
-        view,
-        path,
-        event,
-        new_bytes,
-        |kind| kind == Kind::Array,
-        |editor, location, node| {
-            editor.budget.look_into(&node)?;
-            let len = editor.json.len(&node);
-            change(editor, location, node, len)
-        },
-    )?;
+    let is_array = |kind| kind == Kind::Array;
+    let results = edit_each(view, path, event, new_bytes, is_array, |editor, location, node| {
+        editor.budget.look_into(&node)?;
+        let len = editor.json.len(&node);
+        change(editor, location, node, len)
+    })?;
     replies(path, results, NO_ARRAY)
 }
 
@@ -109,18 +103,13 @@ fn insert(mut args: Args, event: &'static str, has_index: bool) -> Result<Call, 
     Ok(Call::update(key, move |view| {
         let items = words.iter().map(|word| Ok(Child { name: None, value: value(word)? }));
         let items: Vec<_> = items.collect::<Result<_, CommandError>>()?;
-        edit_arrays(
-            view,
-            &path,
-            event,
-            words.iter().map(|word| word.len()).sum(),
-            |editor, location, _, len| {
-                let at = usize::try_from(index.map_or(len as i64, |index| from_start(index, len))).ok();
-                let at = at.filter(|at| *at <= len).ok_or(error("ERR index out of bounds"))?;
-                editor.splice(location, at..at, &items)?;
-                Ok(Reply::length(len + items.len()))
-            },
-        )
+        let new_bytes = words.iter().map(|word| word.len()).sum();
+        edit_arrays(view, &path, event, new_bytes, |editor, location, _, len| {
+            let at = usize::try_from(index.map_or(len as i64, |index| from_start(index, len))).ok();
+            let at = at.filter(|at| *at <= len).ok_or(error("ERR index out of bounds"))?;
+            editor.splice(location, at..at, &items)?;
+            Ok(Reply::length(len + items.len()))
+        })
     }))
 }
 

@@ -18,13 +18,12 @@ mod set;
 #[cfg(test)]
 mod tests;
 
-use std::borrow::Cow;
-
 use bytes::Bytes;
 use tercet_common::value::json::Text;
 
 pub use self::equal::are_equal;
 pub use self::path::ParsedPath;
+pub use self::render::array_of;
 use super::{Args, Category, Command, CommandError, Flag, Keys, Syntax, Tips, parse_i64};
 
 /// The name under which Redis lists its JSON module.
@@ -91,7 +90,7 @@ static GROW: Command = Command {
 };
 
 const fn error(text: &'static str) -> CommandError {
-    CommandError::Text(Cow::Borrowed(text))
+    CommandError::fixed(text)
 }
 
 const NO_KEY: CommandError = error("ERR could not perform this operation on a key that doesn't exist");

@@ -119,6 +119,6 @@ pub(super) fn scalar(text: &Text) -> Reply {
     text.to_bool().map(Reply::Boolean).or_else(number).or_else(string).unwrap_or(Reply::Null)
 }
 
-pub(super) fn array_of(items: impl IntoIterator<Item = Text>) -> Text {
+pub fn array_of(items: impl IntoIterator<Item = Text>) -> Text {
     Text::container(Kind::Array, items.into_iter().map(|value| Child { name: None, value }))
 }

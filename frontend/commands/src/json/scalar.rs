@@ -88,17 +88,14 @@ fn compute(
             };
             editor.replace(location, &result).map(|()| result)
         })?;
+        if is_resp3 {
+            return Ok(Reply::array(
+                results.iter().map(|result| result.as_ref().map_or(Reply::Null, scalar)),
+            ));
+        }
+        let no_number = error("ERR Path does not exist or does not contains a number");
         let text = match path.is_legacy() {
-            _ if is_resp3 => {
-                return Ok(Reply::array(
-                    results.iter().map(|result| result.as_ref().map_or(Reply::Null, scalar)),
-                ));
-            }
-            true => results
-                .into_iter()
-                .flatten()
-                .next_back()
-                .ok_or(error("ERR Path does not exist or does not contains a number"))?,
+            true => results.into_iter().flatten().next_back().ok_or(no_number)?,
             false => array_of(results.into_iter().map(|result| result.unwrap_or(Text::NULL))),
         };
         Ok(Reply::Bulk(text.into_bytes()))
@@ -108,22 +105,12 @@ fn compute(
 fn toggle(mut args: Args) -> Result<Call, CommandError> {
     let (key, path) = (args.next_key()?, Path::next(&mut args)?);
     Ok(Call::update(key, move |view| {
-        let results = edit_each(
-            view,
-            &path,
-            TOGGLE.name,
-            0,
-            |kind| kind == Kind::Boolean,
-            |editor, location, node| {
-                let flag = node.scalar().and_then(Text::to_bool) == Some(false);
-                editor.replace(location, &Text::from_bool(flag))?;
-                Ok(if path.is_legacy() {
-                    Reply::bulk(flag.to_string())
-                } else {
-                    Reply::boolean_integer(flag)
-                })
-            },
-        )?;
+        let is_boolean = |kind| kind == Kind::Boolean;
+        let results = edit_each(view, &path, TOGGLE.name, 0, is_boolean, |editor, location, node| {
+            let flag = node.scalar().and_then(Text::to_bool) == Some(false);
+            editor.replace(location, &Text::from_bool(flag))?;
+            Ok(if path.is_legacy() { Reply::bulk(flag.to_string()) } else { Reply::boolean_integer(flag) })
+        })?;
         replies(&path, results, error("ERR Path does not exist or not a bool"))
     }))
 }
@@ -135,20 +122,15 @@ fn append(mut args: Args) -> Result<Call, CommandError> {
     refuse_surplus(&args)?;
     Ok(Call::update(key, move |view| {
         let given = LazyCell::new(|| operand(&word));
-        let results = edit_each(
-            view,
-            &path,
-            STRAPPEND.name,
-            word.len(),
-            |kind| kind == Kind::String,
-            |editor, location, node| {
+        let is_string = |kind| kind == Kind::String;
+        let results =
+            edit_each(view, &path, STRAPPEND.name, word.len(), is_string, |editor, location, node| {
                 let (old, tail) = (editor.json.text(&node), (*given).clone()?);
                 let (old, tail) = old.to_str().zip(tail.to_str()).ok_or_else(|| wrong_kind("string"))?;
                 let joined = old + tail;
                 editor.replace(location, &Text::from_string(&joined))?;
                 Ok(Reply::length(joined.len()))
-            },
-        )?;
+            })?;
         replies(&path, results, error("ERR Path does not exist or not a string"))
     }))
 }

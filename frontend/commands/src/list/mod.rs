@@ -54,13 +54,7 @@ enum End {
 impl End {
     /// Parses the keyword `LEFT` or `RIGHT`.
     fn parse(args: &mut Args) -> Result<Self, CommandError> {
-        if args.take_keyword("LEFT") {
-            Ok(Self::Left)
-        } else if args.take_keyword("RIGHT") {
-            Ok(Self::Right)
-        } else {
-            Err(CommandError::SYNTAX)
-        }
+        args.take_choice(&[("LEFT", Self::Left), ("RIGHT", Self::Right)]).ok_or(CommandError::SYNTAX)
     }
 
     fn push_event(self) -> Event {

@@ -3,9 +3,8 @@
 use bytes::Bytes;
 
 use super::{End, ROW};
-use crate::{
-    Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax, Tips, View,
-};
+use crate::pop::{MultiPop, next_pop_count};
+use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View};
 
 pub(super) static LPOP: Command = Command {
     name: "lpop",
@@ -53,37 +52,22 @@ fn pop(mut args: Args, end: End) -> Result<Call, CommandError> {
     if args.len() > 1 {
         return Err(args.wrong_arity());
     }
-    let count = match args.is_empty() {
-        true => None,
-        false => Some(args.next_at_least(0, "ERR value is out of range, must be positive")?),
-    };
+    let count = (!args.is_empty()).then(|| next_pop_count(&mut args)).transpose()?;
     Ok(Call::update(key, move |view| {
         let is_missing = view.list(0)?.is_none();
         Ok(match count {
             None if is_missing => Reply::Null,
             Some(_) if is_missing => Reply::NullArray,
             None => Reply::bulk_or_null(take(view, 0, end, 1)?.pop()),
-            Some(count) => reply(take(view, 0, end, to_usize(count))?),
+            Some(count) => reply(take(view, 0, end, count)?),
         })
     }))
 }
 
-pub(super) fn lmpop(mut args: Args) -> Result<Call, CommandError> {
-    let count = args.next_at_least(1, "ERR numkeys should be greater than 0")?;
-    // At least the word LEFT or RIGHT must follow the keys.
-    if to_usize(count) >= args.len() {
-        return Err(CommandError::SYNTAX);
-    }
-    let keys = (0..count).map(|_| args.next_key().map(KeyUse::update)).collect::<Result<Vec<_>, _>>()?;
-    let end = End::parse(&mut args)?;
-    let count = match args.take_keyword("COUNT") {
-        true if args.is_empty() => return Err(CommandError::SYNTAX),
-        true => args.next_at_least(1, "ERR count should be greater than 0")?,
-        false => 1,
-    };
-    args.finish()?;
+pub(super) fn lmpop(args: Args) -> Result<Call, CommandError> {
+    let MultiPop { keys, end, count } = MultiPop::parse(args, [("LEFT", End::Left), ("RIGHT", End::Right)])?;
     Ok(Call::new(keys, move |view| {
-        Ok(match pop_first(view, end, to_usize(count))? {
+        Ok(match pop_first(view, end, count)? {
             Some((at, items)) => Reply::array([Reply::bulk(view.key(at).bytes()), reply(items)]),
             None => Reply::NullArray,
         })
@@ -113,11 +97,6 @@ fn take(view: &mut View<'_>, at: usize, end: End, count: usize) -> Result<Vec<By
 
 fn reply(items: Vec<Bytes>) -> Reply {
     Reply::array(items.into_iter().map(Reply::Bulk))
-}
-
-/// Converts a non-negative number to `usize`, saturating if it does not fit.
-fn to_usize(number: i64) -> usize {
-    usize::try_from(number).unwrap_or(usize::MAX)
 }
 
 #[cfg(test)]

@@ -243,11 +243,8 @@ fn valkey_expiring_hash(input: &mut Reader<'_>) -> Result<Hash, RestoreError> {
     let mut hash = Hash::default();
     for _ in 0..input.number()? {
         let (name, value, at) = (input.element()?, input.element()?, input.bytes.integer::<8>()?);
-        once(hash.insert(
-            name,
-            Field { value, expires_at: (at >= 0).then_some(UnixMillis(at)) },
-            BEFORE_ALL,
-        ))?;
+        let expires_at = (at >= 0).then_some(UnixMillis(at));
+        once(hash.insert(name, Field { value, expires_at }, BEFORE_ALL))?;
     }
     Ok(hash)
 }

@@ -10,8 +10,8 @@ use tercet_common::value::Set;
 use super::ROW;
 use crate::sieve::{self, Source};
 use crate::{
-    Args, Call, Command, CommandError, Entry, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax,
-    Tips, View,
+    Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax, Tips,
+    View,
 };
 
 pub(super) static SINTER: Command = Command {
@@ -124,14 +124,7 @@ fn store(mut args: Args, operation: Operation, event: &'static str) -> Result<Ca
     let read = args.rest_as_keys()?.into_iter().map(KeyUse::read);
     Ok(Call::new([destination].into_iter().chain(read), move |view| {
         let combined = Set::from_iter(combined(sources(view, 1..view.places().end)?, operation));
-        let len = combined.len();
-        if len == 0 {
-            view.delete(0);
-        } else {
-            view.set(0, Entry { value: Value::Set(combined), expires_at: None });
-        }
-        view.notify_stored(0, Event::set(event));
-        Ok(Reply::length(len))
+        Ok(view.store_result(0, combined.len(), Value::Set(combined), Event::set(event)))
     }))
 }
 
@@ -168,8 +161,7 @@ fn distinct(members: Vec<Bytes>) -> Vec<Bytes> {
 }
 
 fn sintercard(mut args: Args) -> Result<Call, CommandError> {
-    let count = args.next_at_least(1, "ERR numkeys should be greater than 0")?;
-    let count = usize::try_from(count).unwrap_or(usize::MAX);
+    let count = args.next_count(1, "ERR numkeys should be greater than 0")?;
     if count > args.len() {
         return Err(CommandError::text("ERR Number of keys can't be greater than number of args"));
     }

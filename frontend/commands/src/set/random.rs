@@ -5,9 +5,9 @@ use tercet_common::value::Set;
 
 use super::ROW;
 use crate::draw::{draw, next_count, places};
+use crate::pop::next_pop_count;
 use crate::{
     Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View,
-    parse_i64,
 };
 
 pub(super) static SPOP: Command = Command {
@@ -51,9 +51,9 @@ fn spop(mut args: Args) -> Result<Call, CommandError> {
             Ok(Reply::bulk_or_null(member))
         }));
     }
-    let count = parse_i64(&args.next_bytes()?).and_then(|count| usize::try_from(count).ok());
+    let count = next_pop_count(&mut args);
     args.finish()?;
-    let count = count.ok_or(CommandError::text("ERR value is out of range, must be positive"))?;
+    let count = count?;
     Ok(Call::update(key, move |view| {
         let members = pop(view, count)?;
         view.notify_if(!members.is_empty(), 0, Event::set("spop"));

@@ -141,14 +141,7 @@ fn store(view: &mut View<'_>, items: Vec<Option<Bytes>>) -> Reply {
     let destination = view.places().end - 1;
     let mut list = List::default();
     items.into_iter().for_each(|item| list.insert(list.len(), item.unwrap_or_default()));
-    let len = list.len();
-    if list.is_empty() {
-        view.delete(destination);
-    } else {
-        view.set(destination, Entry { value: Value::List(list), expires_at: None });
-    }
-    view.notify_stored(destination, Event::list("sortstore"));
-    Reply::length(len)
+    view.store_result(destination, list.len(), Value::List(list), Event::list("sortstore"))
 }
 
 impl Options {

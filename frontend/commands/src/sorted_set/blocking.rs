@@ -55,8 +55,7 @@ fn pop(mut args: Args, end: End) -> Result<Call, CommandError> {
     let timeout = next_seconds(&mut args)?;
     let wait = Wait::new(timeout, Awaited::Members, keys.len());
     let pop = Call::new(keys.into_iter().map(KeyUse::update), move |view| {
-        let places = view.places();
-        let popped = pop_first(view, places, end, 1)?;
+        let popped = pop_first(view, end, 1)?;
         let popped = popped.and_then(|(key, mut members)| Some((key, members.pop()?)));
         Ok(popped.map_or(Reply::NullArray, |(key, (name, score))| {
             Reply::array([Reply::Bulk(key), Reply::Bulk(name), Reply::Double(score.get())])

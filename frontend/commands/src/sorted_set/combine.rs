@@ -25,7 +25,7 @@ pub(super) static ZUNION: Command = Command {
     since: "6.2.0",
     complexity: "O(N)+O(M*log(M)) with N being the sum of the sizes of the input sorted sets, and M being \
                  the number of elements in the resulting sorted set.",
-    run: Some(|args| parse(args, ZUNION.name, Operation::Union, Answer::Members)),
+    run: Some(|args| parse(args, Operation::Union, Answer::Members)),
     ..ROW
 };
 
@@ -40,7 +40,7 @@ pub(super) static ZINTER: Command = Command {
     summary: "Returns the intersect of multiple sorted sets.",
     complexity: "O(N*K)+O(M*log(M)) worst case with N being the smallest input sorted set, K being the \
                  number of input sorted sets and M being the number of elements in the resulting sorted set.",
-    run: Some(|args| parse(args, ZINTER.name, Operation::Intersection, Answer::Members)),
+    run: Some(|args| parse(args, Operation::Intersection, Answer::Members)),
     ..ZUNION
 };
 
@@ -52,7 +52,7 @@ pub(super) static ZDIFF: Command = Command {
     summary: "Returns the difference between multiple sorted sets.",
     complexity: "O(L + (N-K)log(N)) worst case where L is the total number of elements in all the sets, N is \
                  the size of the first set, and K is the size of the result set.",
-    run: Some(|args| parse(args, ZDIFF.name, Operation::Difference, Answer::Members)),
+    run: Some(|args| parse(args, Operation::Difference, Answer::Members)),
     ..ZUNION
 };
 
@@ -65,7 +65,7 @@ pub(super) static ZINTERCARD: Command = Command {
     since: "7.0.0",
     complexity: "O(N*K) worst case with N being the smallest input sorted set, K being the number of input \
                  sorted sets.",
-    run: Some(|args| parse(args, ZINTERCARD.name, Operation::Intersection, Answer::Count)),
+    run: Some(|args| parse(args, Operation::Intersection, Answer::Count)),
     ..ZUNION
 };
 
@@ -81,7 +81,7 @@ pub(super) static ZUNIONSTORE: Command = Command {
     tips: Tips::None,
     summary: "Stores the union of multiple sorted sets in a key.",
     since: "2.0.0",
-    run: Some(|args| parse(args, ZUNIONSTORE.name, Operation::Union, Answer::Store)),
+    run: Some(|args| parse(args, Operation::Union, Answer::Store)),
     ..ZUNION
 };
 
@@ -95,7 +95,7 @@ pub(super) static ZINTERSTORE: Command = Command {
     tips: Tips::None,
     summary: "Stores the intersect of multiple sorted sets in a key.",
     complexity: ZINTER.complexity,
-    run: Some(|args| parse(args, ZINTERSTORE.name, Operation::Intersection, Answer::Store)),
+    run: Some(|args| parse(args, Operation::Intersection, Answer::Store)),
     ..ZUNIONSTORE
 };
 
@@ -107,7 +107,7 @@ pub(super) static ZDIFFSTORE: Command = Command {
     summary: "Stores the difference of multiple sorted sets in a key.",
     since: "6.2.0",
     complexity: ZDIFF.complexity,
-    run: Some(|args| parse(args, ZDIFFSTORE.name, Operation::Difference, Answer::Store)),
+    run: Some(|args| parse(args, Operation::Difference, Answer::Store)),
     ..ZUNIONSTORE
 };
 
@@ -164,17 +164,9 @@ impl Options {
                     *weight = double::parse(&args.next_bytes()?).ok_or(error)?;
                 }
             } else if is_weighted && args.len() > 1 && args.take_keyword("AGGREGATE") {
-                options.aggregate = if args.take_keyword("SUM") {
-                    Aggregate::Sum
-                } else if args.take_keyword("MIN") {
-                    Aggregate::Min
-                } else if args.take_keyword("MAX") {
-                    Aggregate::Max
-                } else if args.take_keyword("COUNT") {
-                    Aggregate::Count
-                } else {
-                    return Err(CommandError::SYNTAX);
-                };
+                use Aggregate::{Count, Max, Min, Sum};
+                let choices = [("SUM", Sum), ("MIN", Min), ("MAX", Max), ("COUNT", Count)];
+                options.aggregate = args.take_choice(&choices).ok_or(CommandError::SYNTAX)?;
             } else if answer == Answer::Members && args.take_keyword("WITHSCORES") {
                 options.with_scores = true;
             } else if answer == Answer::Count && args.len() > 1 && args.take_keyword("LIMIT") {
@@ -187,13 +179,8 @@ impl Options {
     }
 }
 
-fn parse(
-    mut args: Args,
-    command: &'static str,
-    operation: Operation,
-    answer: Answer,
-) -> Result<Call, CommandError> {
-    let mut keys = Vec::new();
+fn parse(mut args: Args, operation: Operation, answer: Answer) -> Result<Call, CommandError> {
+    let (command, mut keys) = (args.name(), Vec::new());
     if answer == Answer::Store {
         keys.push(KeyUse::overwrite(args.next_key()?));
     }
@@ -270,20 +257,9 @@ impl Aggregate {
     fn join(self, a: Score, b: f64) -> Score {
         match self {
             Self::Sum | Self::Count => score(a.get() + b),
-            Self::Min => {
-                if b < a.get() {
-                    score(b)
-                } else {
-                    a
-                }
-            }
-            Self::Max => {
-                if b > a.get() {
-                    score(b)
-                } else {
-                    a
-                }
-            }
+            Self::Min if b < a.get() => score(b),
+            Self::Max if b > a.get() => score(b),
+            Self::Min | Self::Max => a,
         }
     }
 }

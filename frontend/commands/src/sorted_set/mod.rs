@@ -16,7 +16,7 @@ use tercet_common::Value;
 use tercet_common::value::{Score, SortedSet};
 
 pub(crate) use self::add::{Rules, take_flags};
-use super::{Category, Command, CommandError, Entry, Event, Reply, View, double};
+use super::{Category, Command, CommandError, Event, Reply, View, double};
 
 /// The command table's rows for the sorted set commands.
 pub static COMMANDS: &[&Command] = &[
@@ -68,14 +68,7 @@ fn parse_score(text: &[u8]) -> Result<Score, CommandError> {
 /// Stores `set` in key number `at`, and returns the number of its members as the reply. An empty set deletes
 /// the key.
 pub(crate) fn store(view: &mut View<'_>, at: usize, set: SortedSet, event: &'static str) -> Reply {
-    let reply = Reply::length(set.len());
-    if set.is_empty() {
-        view.delete(at);
-    } else {
-        view.set(at, Entry { value: Value::SortedSet(set), expires_at: None });
-    }
-    view.notify_stored(at, Event::sorted_set(event));
-    reply
+    view.store_result(at, set.len(), Value::SortedSet(set), Event::sorted_set(event))
 }
 
 fn pair(name: impl Into<bytes::Bytes>, score: Score) -> (Reply, Reply) {

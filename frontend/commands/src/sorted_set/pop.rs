@@ -1,14 +1,12 @@
 //! The commands ZPOPMIN, ZPOPMAX and ZMPOP.
 
-use std::ops::Range;
-
 use bytes::Bytes;
 use tercet_common::value::{Score, SortedSet};
 
 use super::{ROW, pair};
+use crate::pop::{MultiPop, next_pop_count};
 use crate::{
-    Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax, Tips,
-    View, parse_i64,
+    Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View,
 };
 
 pub(super) static ZPOPMIN: Command = Command {
@@ -85,11 +83,11 @@ fn pop_from(set: &mut SortedSet, end: End, count: usize) -> Popped {
 /// key's name with the members. Later keys are not checked.
 pub(super) fn pop_first(
     view: &mut View<'_>,
-    places: Range<usize>,
+
     end: End,
     count: usize,
 ) -> Result<Option<(Bytes, Popped)>, CommandError> {
-    for at in places {
+    for at in view.places() {
         if view.sorted_set(at)?.is_some() {
             let popped = pop_from(view.sorted_set_mut(at)?, end, count);
             view.notify(at, end.event());
@@ -104,11 +102,7 @@ fn pop(mut args: Args, end: End) -> Result<Call, CommandError> {
     if args.len() > 1 {
         return Err(CommandError::SYNTAX);
     }
-    let count = args.next_bytes().ok().map(|text| {
-        let count = parse_i64(&text).and_then(|count| usize::try_from(count).ok());
-        count.ok_or(CommandError::text("ERR value is out of range, must be positive"))
-    });
-    let count = count.transpose()?;
+    let count = (!args.is_empty()).then(|| next_pop_count(&mut args)).transpose()?;
     Ok(Call::update(key, move |view| {
         let popped = pop_from(view.sorted_set_mut(0)?, end, count.unwrap_or(1));
         view.notify_if(!popped.is_empty(), 0, end.event());
@@ -121,30 +115,10 @@ fn pop(mut args: Args, end: End) -> Result<Call, CommandError> {
     }))
 }
 
-pub(super) fn multi_pop(mut args: Args) -> Result<Call, CommandError> {
-    let positive = |args: &mut Args, error: &'static str| {
-        let number = parse_i64(&args.next_bytes()?).and_then(|number| usize::try_from(number).ok());
-        number.filter(|number| *number > 0).ok_or(CommandError::text(error))
-    };
-    let numkeys = positive(&mut args, "ERR numkeys should be greater than 0")?;
-    if numkeys >= args.len() {
-        return Err(CommandError::SYNTAX);
-    }
-    let keys = (0..numkeys).map(|_| args.next_key().map(KeyUse::update)).collect::<Result<Vec<_>, _>>()?;
-    let end = if args.take_keyword("MIN") {
-        End::Lowest
-    } else if args.take_keyword("MAX") {
-        End::Highest
-    } else {
-        return Err(CommandError::SYNTAX);
-    };
-    let mut count = 1;
-    if args.len() > 1 && args.take_keyword("COUNT") {
-        count = positive(&mut args, "ERR count should be greater than 0")?;
-    }
-    args.finish()?;
+pub(super) fn multi_pop(args: Args) -> Result<Call, CommandError> {
+    let MultiPop { keys, end, count } = MultiPop::parse(args, [("MIN", End::Lowest), ("MAX", End::Highest)])?;
     Ok(Call::new(keys, move |view| {
-        let Some((key, popped)) = pop_first(view, 0..numkeys, end, count)? else {
+        let Some((key, popped)) = pop_first(view, end, count)? else {
             return Ok(Reply::NullArray);
         };
         let member =

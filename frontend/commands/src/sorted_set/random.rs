@@ -3,7 +3,7 @@
 use tercet_common::value::SortedSet;
 
 use super::{ROW, pair};
-use crate::draw::{OUT_OF_RANGE, draw, next_count};
+use crate::draw::{draw, next_count_with};
 use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static ZRANDMEMBER: Command = Command {
@@ -31,14 +31,7 @@ fn zrandmember(mut args: Args) -> Result<Call, CommandError> {
             Ok(Reply::bulk_or_null(member.map(|(name, _)| name.clone())))
         }));
     }
-    let count = next_count(&mut args)?;
-    let with_scores = !args.is_empty();
-    if args.len() > 1 || with_scores && !args.take_keyword("WITHSCORES") {
-        return Err(CommandError::SYNTAX);
-    }
-    if with_scores && count.unsigned_abs() > i64::MAX.unsigned_abs() / 2 {
-        return Err(OUT_OF_RANGE);
-    }
+    let (count, with_scores) = next_count_with(&mut args, "WITHSCORES")?;
     Ok(Call::read(key, move |view| {
         let set = view.sorted_set(0)?.cloned().unwrap_or_default();
         let member = |rank| set.at(rank).map(|(name, score)| (pair(name.clone(), score), name.len()));

@@ -1,6 +1,5 @@
 //! Parses stream ids and intervals of ids as clients write them.
 
-use std::borrow::Cow;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
@@ -9,7 +8,7 @@ use tercet_common::value::StreamId;
 use crate::{Args, CommandError};
 
 pub(super) const INVALID: CommandError =
-    CommandError::Text(Cow::Borrowed("ERR Invalid stream ID specified as stream command argument"));
+    CommandError::fixed("ERR Invalid stream ID specified as stream command argument");
 
 /// Parses a stream id of the form `ms-seq`, or `ms` alone, which stands for `ms-0`.
 pub(super) fn parse(word: &[u8]) -> Result<StreamId, CommandError> {

@@ -70,6 +70,11 @@ fn one_more(deliveries: u64) -> u64 {
 /// Returns the stream in the view's first key, to be changed in place. Unlike `View::stream_mut`, it fails if
 /// the key is missing, and does not create a stream.
 fn existing_mut<'a>(view: &'a mut View<'_>) -> Result<&'a mut Stream, CommandError> {
-    view.stream(0)?.ok_or(CommandError::text("ERR no such key"))?;
+    existing(view)?;
     view.stream_mut(0)
+}
+
+/// Returns the stream at the command's key, or an error if there is none.
+fn existing<'a>(view: &'a View<'_>) -> Result<&'a Stream, CommandError> {
+    view.stream(0)?.ok_or(CommandError::text("ERR no such key"))
 }

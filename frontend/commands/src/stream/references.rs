@@ -23,8 +23,11 @@ impl References {
         if given.is_some() {
             return false;
         }
-        let words = [("keepref", Self::Keep), ("delref", Self::Delete), ("acked", Self::OnlyAcked)];
-        *given = words.into_iter().find(|(word, _)| args.take_keyword(word)).map(|(_, option)| option);
+        *given = args.take_choice(&[
+            ("keepref", Self::Keep),
+            ("delref", Self::Delete),
+            ("acked", Self::OnlyAcked),
+        ]);
         given.is_some()
     }
 

@@ -15,16 +15,8 @@ pub(super) fn entry(entry: StreamEntry) -> Reply {
 
 /// Formats an entry as `[id, [field, value, …], idle, deliveries]`, as XREADGROUP answers with CLAIM.
 pub(super) fn claimed(entry: StreamEntry, idle_ms: i64, deliveries: u64) -> Reply {
-    Reply::array([
-        id(entry.id),
-        Reply::array(entry.words().map(Reply::Bulk)),
-        Reply::Integer(idle_ms),
-        number(deliveries),
-    ])
-}
-
-pub(super) fn number(number: u64) -> Reply {
-    Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX))
+    let words = Reply::array(entry.words().map(Reply::Bulk));
+    Reply::array([id(entry.id), words, Reply::Integer(idle_ms), Reply::unsigned(deliveries)])
 }
 
 /// Returns the name of the consumer that holds a pending entry, as a reply. It is empty for an entry that

@@ -3,11 +3,10 @@
 use tercet_common::UnixMillis;
 use tercet_common::value::{Consumer, Group, Pending, Stream, StreamId};
 
-use super::reply::number;
-use super::{ROW, group, progress, reply};
+use super::{ROW, existing, group, progress, reply};
 use crate::help::help;
 use crate::{
-    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View,
+    Args, Call, Category, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
     wrong_subcommand_arity,
 };
 
@@ -134,14 +133,6 @@ fn parse_full(args: &mut Args) -> Result<Option<usize>, CommandError> {
     }))
 }
 
-fn existing<'a>(view: &'a View<'_>) -> Result<&'a Stream, CommandError> {
-    view.stream(0)?.ok_or(CommandError::text("ERR no such key"))
-}
-
-fn map(fields: Vec<(&'static str, Reply)>) -> Reply {
-    Reply::Map(fields.into_iter().map(|(name, value)| (Reply::bulk(name), value)).collect())
-}
-
 fn show_stream(stream: &Stream, now: UnixMillis) -> Reply {
     let mut fields = numbers(stream, now);
     let edge = |entry: Option<_>| entry.map_or(Reply::Null, reply::entry);
@@ -150,7 +141,7 @@ fn show_stream(stream: &Stream, now: UnixMillis) -> Reply {
         ("first-entry", edge(stream.first())),
         ("last-entry", edge(stream.last())),
     ]);
-    map(fields)
+    Reply::fields(fields)
 }
 
 fn show_full(stream: &Stream, count: usize, now: UnixMillis) -> Reply {
@@ -160,7 +151,7 @@ fn show_full(stream: &Stream, count: usize, now: UnixMillis) -> Reply {
         ("entries", Reply::array(entries.map(reply::entry))),
         ("groups", Reply::array(stream.groups().map(|group| show_full_group(stream, &group, count)))),
     ]);
-    map(fields)
+    Reply::fields(fields)
 }
 
 fn numbers(stream: &Stream, now: UnixMillis) -> Vec<(&'static str, Reply)> {
@@ -173,37 +164,37 @@ fn numbers(stream: &Stream, now: UnixMillis) -> Vec<(&'static str, Reply)> {
         ("radix-tree-nodes", Reply::length(nodes + 1)),
         ("last-generated-id", reply::id(counters.last_id)),
         ("max-deleted-entry-id", reply::id(counters.max_deleted_id)),
-        ("entries-added", number(counters.entries_added)),
+        ("entries-added", Reply::unsigned(counters.entries_added)),
         ("recorded-first-entry-id", reply::id(first_id)),
     ];
     // Some clients from before Redis 8.6 fail on fields that they do not know.
     if let Some(idempotence) = stream.idempotence() {
         fields.extend([
-            ("idmp-duration", number(idempotence.duration_secs)),
-            ("idmp-maxsize", number(idempotence.receipts_max)),
+            ("idmp-duration", Reply::unsigned(idempotence.duration_secs)),
+            ("idmp-maxsize", Reply::unsigned(idempotence.receipts_max)),
             ("pids-tracked", Reply::length(stream.producer_count(now))),
             ("iids-tracked", Reply::length(stream.receipt_count(now))),
-            ("iids-added", number(idempotence.added)),
-            ("iids-duplicates", number(idempotence.duplicates)),
+            ("iids-added", Reply::unsigned(idempotence.added)),
+            ("iids-duplicates", Reply::unsigned(idempotence.duplicates)),
         ]);
     }
     fields
 }
 
 fn show_group(stream: &Stream, group: &Group) -> Reply {
-    map(vec![
+    Reply::fields([
         ("name", Reply::Bulk(group.name.clone())),
         ("consumers", Reply::length(stream.consumer_count(group.number))),
         ("pending", Reply::length(stream.pending_from(group.number, StreamId::MIN).len())),
         ("last-delivered-id", reply::id(group.last_delivered_id)),
-        ("entries-read", group.entries_read.map_or(Reply::Null, number)),
+        ("entries-read", group.entries_read.map_or(Reply::Null, Reply::unsigned)),
         ("lag", progress::lag(stream, group).map_or(Reply::Null, Reply::Integer)),
     ])
 }
 
 fn show_consumer(stream: &Stream, consumer: &Consumer, now: UnixMillis) -> Reply {
     let since = |then: UnixMillis| now.0.saturating_sub(then.0).max(0);
-    map(vec![
+    Reply::fields([
         ("name", Reply::Bulk(consumer.name.clone())),
         ("pending", Reply::length(stream.held_by(consumer.number, StreamId::MIN).len())),
         ("idle", Reply::Integer(since(consumer.seen_at))),
@@ -219,7 +210,7 @@ fn show_full_group(stream: &Stream, group: &Group, count: usize) -> Reply {
             reply::id(pending.id),
             reply::holder(stream, &pending),
             Reply::Integer(pending.shown_delivered_at().0),
-            number(pending.deliveries),
+            Reply::unsigned(pending.deliveries),
         ])
     };
     let consumers =
@@ -227,7 +218,7 @@ fn show_full_group(stream: &Stream, group: &Group, count: usize) -> Reply {
     let mut fields = vec![
         ("name", Reply::Bulk(group.name.clone())),
         ("last-delivered-id", reply::id(group.last_delivered_id)),
-        ("entries-read", group.entries_read.map_or(Reply::Null, number)),
+        ("entries-read", group.entries_read.map_or(Reply::Null, Reply::unsigned)),
         ("lag", progress::lag(stream, group).map_or(Reply::Null, Reply::Integer)),
         ("pel-count", pending_count),
     ];
@@ -238,7 +229,7 @@ fn show_full_group(stream: &Stream, group: &Group, count: usize) -> Reply {
         ("pending", Reply::array(pending.take(count).map(show))),
         ("consumers", Reply::array(consumers)),
     ]);
-    map(fields)
+    Reply::fields(fields)
 }
 
 fn show_full_consumer(stream: &Stream, consumer: &Consumer, count: usize) -> Reply {
@@ -248,11 +239,11 @@ fn show_full_consumer(stream: &Stream, consumer: &Consumer, count: usize) -> Rep
         Reply::array([
             reply::id(pending.id),
             Reply::Integer(pending.delivered_at.0),
-            number(pending.deliveries),
+            Reply::unsigned(pending.deliveries),
         ])
     };
     let pending = held.take(count).filter_map(|id| stream.pending(consumer.group, id));
-    map(vec![
+    Reply::fields([
         ("name", Reply::Bulk(consumer.name.clone())),
         ("seen-time", Reply::Integer(consumer.seen_at.0)),
         ("active-time", Reply::Integer(consumer.active_at.map_or(-1, |at| at.0))),

@@ -59,9 +59,8 @@ impl Nack {
             ("fail", Deliveries::Same),
             ("fatal", Deliveries::Exactly(DELIVERIES_MAX)),
         ];
-        let mode = modes.into_iter().find(|(word, _)| args.take_keyword(word));
-        let (_, mut deliveries) =
-            mode.ok_or(CommandError::text("ERR mode must be SILENT, FAIL, or FATAL"))?;
+        let mut deliveries =
+            args.take_choice(&modes).ok_or(CommandError::text("ERR mode must be SILENT, FAIL, or FATAL"))?;
         let (mut ids, mut force) = (None, false);
         while !args.is_empty() {
             let has_value = args.len() > 1;

@@ -103,7 +103,7 @@ impl Selection {
                 reply::id(pending.id),
                 reply::holder(stream, &pending),
                 Reply::Integer(idle_ms(&pending)),
-                reply::number(pending.deliveries),
+                Reply::unsigned(pending.deliveries),
             ])
         }))
     }

@@ -11,9 +11,8 @@ pub(super) const COMPARISONS: &[&str] = &["IFEQ", "IFNE", "IFDEQ", "IFDNE"];
 /// Takes `NX` or `XX` if it comes next, records in `must_exist` whether the key must exist, and returns
 /// whether it took one. Repeating an option is no error, but giving both is.
 pub(crate) fn take_presence(args: &mut Args, must_exist: &mut Option<bool>) -> Result<bool, CommandError> {
-    let said = [("NX", false), ("XX", true)].into_iter().find(|(word, _)| args.take_keyword(word));
-    match said {
-        Some((_, said)) if must_exist.replace(said) == Some(!said) => Err(CommandError::SYNTAX),
+    match args.take_choice(&[("NX", false), ("XX", true)]) {
+        Some(said) if must_exist.replace(said) == Some(!said) => Err(CommandError::SYNTAX),
         said => Ok(said.is_some()),
     }
 }

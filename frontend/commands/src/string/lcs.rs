@@ -67,10 +67,7 @@ impl Options {
         }
         let shown = runs.iter().filter(|run| run.len >= self.match_len_min);
         let matches = shown.map(|run| run.reply(self.with_match_len)).collect();
-        Reply::Map(vec![
-            (Reply::bulk("matches"), Reply::Array(matches)),
-            (Reply::bulk("len"), Reply::length(total)),
-        ])
+        Reply::fields([("matches", Reply::Array(matches)), ("len", Reply::length(total))])
     }
 }
 

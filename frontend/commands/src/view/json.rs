@@ -1,7 +1,5 @@
 //! Typed access to JSON documents. Unlike other collections, they have no empty value to begin with.
 
-use std::borrow::Cow;
-
 use tercet_common::Value;
 use tercet_common::value::Json;
 
@@ -10,7 +8,7 @@ use crate::CommandError;
 
 impl CommandError {
     /// The error that the JSON commands of Redis answer instead of `WRONGTYPE`.
-    pub const NOT_JSON: Self = Self::Text(Cow::Borrowed("Existing key has wrong Redis type"));
+    pub const NOT_JSON: Self = Self::fixed("Existing key has wrong Redis type");
 }
 
 impl View<'_> {

@@ -5,7 +5,7 @@ use hashbrown::HashSet;
 use tercet_common::Value;
 
 use super::View;
-use crate::{Entry, Event, Message, Notice, Server};
+use crate::{Entry, Event, Message, Notice, Reply, Server};
 
 impl<'a> View<'a> {
     pub fn with_server(self, server: &'a dyn Server) -> Self {
@@ -66,6 +66,17 @@ impl<'a> View<'a> {
         } else if !self.slot(at).is_new {
             self.notify_only(at, Event::DEL);
         }
+    }
+
+    /// Replaces the key at `at` by a command's result of length `len`, without an expiry, and announces that.
+    /// An empty result deletes the key. Returns the command's reply, which is the length.
+    pub(crate) fn store_result(&mut self, at: usize, len: usize, value: Value, event: Event) -> Reply {
+        match len {
+            0 => self.delete(at),
+            _ => self.set(at, Entry { value, expires_at: None }),
+        }
+        self.notify_stored(at, event);
+        Reply::length(len)
     }
 
     /// Records `keymiss` if the key does not exist.
