@@ -1,7 +1,6 @@
 //! The errors of the search commands. As in Redis they have no prefix such as `ERR`, and client libraries
 //! compare some of them word by word.
 
-use std::borrow::Cow;
 use std::fmt::Display;
 
 use tercet_commands::{CommandError, quoted};
@@ -14,7 +13,7 @@ pub const NOT_DATABASE_0: CommandError = error("Cannot create index on db != 0")
 pub const TIMEOUT: CommandError = error("Timeout limit was reached");
 
 pub(crate) const fn error(text: &'static str) -> CommandError {
-    CommandError::Text(Cow::Borrowed(text))
+    CommandError::fixed(text)
 }
 
 /// Returns an error with the text of `template`, in which a client's `word` takes the place of `{}`.

@@ -51,6 +51,7 @@ const SUBSCRIPTION_TIMEOUT: Duration = Duration::from_secs(5);
 const SUBSCRIPTION_RETRY: Duration = Duration::from_millis(50);
 
 /// A command that has not started yet.
+#[derive(Default)]
 pub struct Command {
     /// The command's name, followed by its arguments. Never empty.
     pub words: Vec<Bytes>,
@@ -80,20 +81,7 @@ pub struct Command {
 
 impl Command {
     pub fn new(words: Vec<Bytes>) -> Self {
-        Self {
-            words,
-            footprint: None,
-            retry_at: None,
-            waiting_bytes: 0,
-            deadline: None,
-            first_failed_at: None,
-            value_bytes: 0,
-            behind: 0,
-            is_pipelined: false,
-            turn: None,
-            search: Search::default(),
-            confirmation: Confirmation::default(),
-        }
+        Self { words, ..Self::default() }
     }
 
     /// Clears the command's waiting state. Returns its former deadline, which applies only if it

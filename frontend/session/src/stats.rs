@@ -188,9 +188,8 @@ impl Stats {
     pub fn record(&self, entry: Option<(usize, &str)>, took: Duration, outcome: CommandResult<'_>) {
         let (stats, name) = entry.map_or((&self.unknown, UNKNOWN), |(id, name)| (&self.commands[id], name));
         stats.record(name, took, outcome);
-        match outcome {
-            CommandResult::Ok => {}
-            CommandResult::Failed(line) | CommandResult::Rejected(line) => self.count_error(line),
+        if let CommandResult::Failed(line) | CommandResult::Rejected(line) = outcome {
+            self.count_error(line);
         }
         if !matches!(outcome, CommandResult::Rejected(_)) {
             self.processed.fetch_add(1, Ordering::Relaxed);

@@ -3,7 +3,8 @@
 
 use bytes::Bytes;
 use hashbrown::HashSet;
-use tercet_common::value::json::{Child, Kind, Text};
+use tercet_commands::json::array_of;
+use tercet_common::value::json::Text;
 use tercet_common::{UnixMillis, Value};
 
 use super::output::answer;
@@ -143,7 +144,7 @@ impl Load {
             ),
             (Self::Whole(form), Value::Json(json)) => {
                 let text =
-                    if *form == Form::AllMatches { array(vec![json.to_text()]) } else { json.to_text() };
+                    if *form == Form::AllMatches { array_of([json.to_text()]) } else { json.to_text() };
                 Cell::List([Cell::Text("$".into()), Cell::Text(text.into_bytes())].into())
             }
             _ => Cell::Null,
@@ -155,13 +156,9 @@ impl Form {
     fn cell(self, matches: Vec<Text>) -> Cell {
         match (self, matches.first()) {
             (_, None) => Cell::Null,
-            (Self::AllMatches, _) => Cell::Text(array(matches).into_bytes()),
+            (Self::AllMatches, _) => Cell::Text(array_of(matches).into_bytes()),
             (Self::Typed, Some(first)) if first.kind().is_number() => first.to_float().into(),
             (Self::Typed | Self::Text, Some(first)) => display(first).map_or(Cell::Null, Cell::Text),
         }
     }
-}
-
-fn array(items: Vec<Text>) -> Text {
-    Text::container(Kind::Array, items.into_iter().map(|value| Child { name: None, value }))
 }

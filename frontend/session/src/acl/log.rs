@@ -70,15 +70,8 @@ impl Log {
     }
 
     pub fn login_failed(&self, user: &[u8], client: String) {
-        self.add(
-            Event {
-                reason: "auth",
-                context: Context::TopLevel,
-                object: "AUTH".into(),
-                user: shortened(user),
-            },
-            client,
-        );
+        let (context, object) = (Context::TopLevel, "AUTH".into());
+        self.add(Event { reason: "auth", context, object, user: shortened(user) }, client);
     }
 
     /// Returns an empty ACL log with the same length limit. It collects events that may yet be withdrawn, until
@@ -142,7 +135,7 @@ impl Record {
             Context::Multi => "multi",
             Context::Lua => "lua",
         };
-        let fields = [
+        Reply::fields([
             ("count", Reply::length(self.count)),
             ("reason", Reply::bulk(self.event.reason)),
             ("context", Reply::bulk(context)),
@@ -153,7 +146,6 @@ impl Record {
             ("entry-id", Reply::length(self.id)),
             ("timestamp-created", Reply::Integer(self.first_at.0)),
             ("timestamp-last-updated", Reply::Integer(self.last_at.0)),
-        ];
-        Reply::Map(fields.map(|(name, value)| (Reply::bulk(name), value)).into())
+        ])
     }
 }

@@ -27,10 +27,10 @@ pub(super) static AUTH: Spec = Spec {
     ..ROW
 };
 
-const NO_PASSWORD_SET: CommandError = CommandError::Text(std::borrow::Cow::Borrowed(
+const NO_PASSWORD_SET: CommandError = CommandError::fixed(
     "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
      configuration is correct?",
-));
+);
 
 fn run(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
     let first = args.next_bytes()?;

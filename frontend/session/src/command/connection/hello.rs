@@ -75,13 +75,13 @@ fn version(args: &mut Args) -> Result<Version, CommandError> {
 
 fn greeting(context: &SessionContext<'_>) -> Reply {
     let session = &context.session;
-    let id = i64::try_from(session.client.id).unwrap_or(i64::MAX);
+
     let peer = &session.client.peer;
     let mut fields = vec![
         ("server", Reply::bulk("redis")),
         ("version", Reply::bulk(context.gateway.config.redis_version.clone())),
         ("proto", Reply::Integer(session.version().number())),
-        ("id", Reply::Integer(id)),
+        ("id", Reply::unsigned(session.client.id)),
         ("mode", Reply::bulk(peer.port.mode(context.gateway.is_cluster()))),
     ];
     if peer.port != Port::Sentinel {
@@ -89,5 +89,5 @@ fn greeting(context: &SessionContext<'_>) -> Reply {
         fields.push(("role", Reply::bulk(if is_replica { "replica" } else { "master" })));
     }
     fields.push(("modules", Reply::Array(Vec::new())));
-    Reply::Map(fields.into_iter().map(|(name, value)| (Reply::bulk(name), value)).collect())
+    Reply::fields(fields)
 }

@@ -67,10 +67,6 @@ pub(crate) const KEYS_MAX: usize = 1_000_000;
 pub(crate) const KEYS_BYTES_MAX: usize = 64 * 1024 * 1024;
 const PAGE_KEYS: usize = 10_000;
 
-fn start() -> Option<RowId> {
-    PartitionId::new(0).map(RowId::start_of)
-}
-
 fn keys(coordinator: &Coordinator, mut args: Args) -> Result<Pending, CommandError> {
     let pattern = args.next_bytes()?;
     args.finish()?;
@@ -79,7 +75,7 @@ fn keys(coordinator: &Coordinator, mut args: Args) -> Result<Pending, CommandErr
     let coordinator = coordinator.clone();
     Ok(Pending::later(async move {
         let mut found = Found::default();
-        let mut from = start();
+        let mut from = Some(RowId::start_of(PartitionId::MIN));
         while let Some(at) = from {
             let page = coordinator.keys(at, PAGE_KEYS, filter.clone()).await?;
             for listed in page.keys {
@@ -137,7 +133,7 @@ async fn first_key(
     from: Option<RowId>,
 ) -> Result<Option<bytes::Bytes>, OpError> {
     let mut limit = 1;
-    for mut from in [from, start()] {
+    for mut from in [from, Some(RowId::start_of(PartitionId::MIN))] {
         while let Some(at) = from {
             let filter = KeyFilter { database, ..KeyFilter::default() };
             let page = coordinator.keys(at, limit, filter).await?;
@@ -157,7 +153,7 @@ fn dbsize(coordinator: &Coordinator, args: Args) -> Result<Pending, CommandError
     Ok(Pending::later(async move {
         let count =
             coordinator.count(Accuracy::ExactKeys).await?.get(&database).map_or(0, |count| count.live);
-        Ok(Reply::Integer(i64::try_from(count).unwrap_or(i64::MAX)))
+        Ok(Reply::unsigned(count))
     }))
 }
 

@@ -32,7 +32,7 @@ pub(super) static SUBSCRIBE: Spec = Spec {
     summary: "Subscribes to channels.",
     complexity: "O(N) for N names",
     notes: "",
-    run: Some(Handler::Session(|context, args| subscribe(context, args, Kind::Channel, "subscribe"))),
+    run: Some(Handler::Session(|context, args| subscribe(context, args, Kind::Channel))),
     ..PUBLISH
 };
 
@@ -49,7 +49,7 @@ pub(super) static UNSUBSCRIBE: Spec = Spec {
         Property::NeedsConnection,
     ],
     summary: "Ends subscriptions to channels.",
-    run: Some(Handler::Session(|context, args| unsubscribe(context, args, Kind::Channel, "unsubscribe"))),
+    run: Some(Handler::Session(|context, args| unsubscribe(context, args, Kind::Channel))),
     ..SUBSCRIBE
 };
 
@@ -65,7 +65,7 @@ pub(super) static PSUBSCRIBE: Spec = Spec {
         Property::StartsStream,
     ],
     summary: "Subscribes to patterns of channels.",
-    run: Some(Handler::Session(|context, args| subscribe(context, args, Kind::Pattern, "psubscribe"))),
+    run: Some(Handler::Session(|context, args| subscribe(context, args, Kind::Pattern))),
     ..SUBSCRIBE
 };
 
@@ -82,7 +82,7 @@ pub(super) static PUNSUBSCRIBE: Spec = Spec {
         Property::NeedsConnection,
     ],
     summary: "Ends subscriptions to patterns of channels.",
-    run: Some(Handler::Session(|context, args| unsubscribe(context, args, Kind::Pattern, "punsubscribe"))),
+    run: Some(Handler::Session(|context, args| unsubscribe(context, args, Kind::Pattern))),
     ..SUBSCRIBE
 };
 
@@ -94,7 +94,7 @@ pub(super) static SSUBSCRIBE: Spec = Spec {
     properties: &[Property::Subscribes, Property::StartsStream],
     summary: "Subscribes to shard channels.",
     since: "7.0.0",
-    run: Some(Handler::Session(|context, args| subscribe(context, args, Kind::Shard, "ssubscribe"))),
+    run: Some(Handler::Session(|context, args| subscribe(context, args, Kind::Shard))),
     ..SUBSCRIBE
 };
 
@@ -107,16 +107,11 @@ pub(super) static SUNSUBSCRIBE: Spec = Spec {
     properties: &[Property::Unsubscribes, Property::NeedsConnection],
     summary: "Ends subscriptions to shard channels.",
     since: "7.0.0",
-    run: Some(Handler::Session(|context, args| unsubscribe(context, args, Kind::Shard, "sunsubscribe"))),
+    run: Some(Handler::Session(|context, args| unsubscribe(context, args, Kind::Shard))),
     ..SUBSCRIBE
 };
 
-fn subscribe(
-    context: &mut SessionContext<'_>,
-    mut args: Args,
-    kind: Kind,
-    command: &'static str,
-) -> Result<Pending, CommandError> {
+fn subscribe(context: &mut SessionContext<'_>, mut args: Args, kind: Kind) -> Result<Pending, CommandError> {
     let (names, inbox) = (args.rest(), &context.session.client.inbox);
     names.iter().try_for_each(|name| check_name(name))?;
     let added: usize = names.iter().map(|name| Subscriptions::weight(name)).sum();
@@ -124,7 +119,7 @@ fn subscribe(
     if bytes > SUBSCRIPTIONS_BYTES_MAX || !context.gateway.config.memory.headroom.allows(bytes) {
         return Err(CommandError::text("ERR this client has too many subscriptions"));
     }
-    let mut confirmations = Confirmations::new(context, kind, command);
+    let mut confirmations = Confirmations::new(context, kind, args.name());
     for name in names {
         let confirm = || confirmations.add(Some(name.clone()));
         context.coordinator.hub().channels().subscribe(inbox, kind, &name, confirm);
@@ -136,11 +131,10 @@ fn unsubscribe(
     context: &mut SessionContext<'_>,
     mut args: Args,
     kind: Kind,
-    command: &'static str,
 ) -> Result<Pending, CommandError> {
     let inbox = &context.session.client.inbox;
     let names = if args.is_empty() { inbox.subscriptions.names(kind) } else { args.rest() };
-    let mut confirmations = Confirmations::new(context, kind, command);
+    let mut confirmations = Confirmations::new(context, kind, args.name());
     if names.is_empty() {
         confirmations.add(None);
     }

@@ -8,9 +8,9 @@ use tercet_commands::{
 use tercet_runner::{Failure, Pending};
 use tercet_scripts::{Libraries, Library, RestorePolicy};
 
-use super::{ROW, is_flush_mode, kill, start};
+use super::{ROW, kill, start};
 use crate::command::help::HELP;
-use crate::command::{Handler, SessionContext, Spec};
+use crate::command::{Handler, SessionContext, Spec, generic};
 use crate::freshness::Cached;
 use crate::gateway::Gateway;
 use crate::neighbours::documents::enforce;
@@ -164,7 +164,7 @@ fn flush(context: &mut SessionContext<'_>, args: Args) -> Result<Pending, Comman
     if args.len() > 1 {
         return Err(wrong_subcommand_arity("FUNCTION", "FLUSH"));
     }
-    if !is_flush_mode(args) {
+    if generic::flush::parse(args).is_err() {
         return Err(CommandError::text("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));
     }
     start(context, |gateway| async move {
@@ -250,20 +250,16 @@ fn stats(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandEr
         let libraries = &gateway.scripting.functions.catalog().await?.libraries;
         let running = gateway.scripting.running.oldest(Kind::Function).map_or(Reply::Null, |run| {
             let millis = i64::try_from(run.started_at.elapsed().as_millis()).unwrap_or(i64::MAX);
-            map([
+            Reply::fields([
                 ("name", Reply::bulk_or_null(run.words.get(1).cloned())),
                 ("command", Reply::array(run.words.iter().cloned().map(Reply::Bulk))),
                 ("duration_ms", Reply::Integer(millis)),
             ])
         });
-        let counts = map([
+        let counts = Reply::fields([
             ("libraries_count", Reply::length(libraries.iter().count())),
             ("functions_count", Reply::length(libraries.function_count())),
         ]);
-        Ok(map([("running_script", running), ("engines", map([("LUA", counts)]))]))
+        Ok(Reply::fields([("running_script", running), ("engines", Reply::fields([("LUA", counts)]))]))
     })
-}
-
-fn map<const N: usize>(fields: [(&'static str, Reply); N]) -> Reply {
-    Reply::Map(fields.map(|(name, value)| (Reply::bulk(name), value)).into())
 }

@@ -6,7 +6,7 @@ mod script;
 
 use std::sync::Arc;
 
-use tercet_commands::{Args, Category, CommandError, Flag, Reply};
+use tercet_commands::{Category, CommandError, Flag, Reply};
 use tercet_runner::{Failure, Pending, atomic};
 
 use super::{SessionContext, Spec};
@@ -48,9 +48,4 @@ fn kill(context: &SessionContext<'_>, kind: Kind) -> Result<Pending, CommandErro
         gateway.scripting.running.kill(kind).await?;
         Ok(Reply::OK)
     })
-}
-
-/// Whether the arguments of a flush are valid: none, ASYNC or SYNC. All three have the same effect in Tercet.
-fn is_flush_mode(mut args: Args) -> bool {
-    args.is_empty() || (args.take_keyword("ASYNC") || args.take_keyword("SYNC")) && args.is_empty()
 }

@@ -3,9 +3,9 @@
 use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Syntax, Tips};
 use tercet_runner::Pending;
 
-use super::{ROW, is_flush_mode, kill, start};
+use super::{ROW, kill, start};
 use crate::command::help::HELP;
-use crate::command::{Handler, SessionContext, Spec};
+use crate::command::{Handler, SessionContext, Spec, generic};
 use crate::neighbours::documents::flush_scripts;
 use crate::scripting::running::Kind;
 
@@ -113,7 +113,7 @@ fn exists(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, C
 }
 
 fn flush(context: &mut SessionContext<'_>, args: Args) -> Result<Pending, CommandError> {
-    if !is_flush_mode(args) {
+    if generic::flush::parse(args).is_err() {
         return Err(CommandError::text("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
     }
     start(context, |gateway| async move { flush_scripts(&gateway).await.map(|()| Reply::OK) })

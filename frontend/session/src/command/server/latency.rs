@@ -104,10 +104,6 @@ pub(super) static LATENCY: Spec = Spec {
     ..ROW
 };
 
-fn count(n: u64) -> Reply {
-    Reply::Integer(i64::try_from(n).unwrap_or(i64::MAX))
-}
-
 fn latest(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
     let rows = context.gateway.latency.series().into_iter().filter_map(|(event, series)| {
         let Sample { second, millis } = *series.samples.back()?;
@@ -137,7 +133,7 @@ fn reset(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Co
     } else {
         args.rest().iter().map(|event| monitor.reset(Some(event))).sum()
     };
-    Ok(Pending::Ready(count(forgotten as u64)))
+    Ok(Pending::Ready(Reply::length(forgotten)))
 }
 
 fn histogram(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
@@ -156,10 +152,10 @@ fn histogram(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending
         if calls == 0 {
             return None;
         }
-        let bins = bins.into_iter().map(|(bound, seen)| (count(bound), count(seen))).collect();
-        let fields =
-            vec![(Reply::bulk("calls"), count(calls)), (Reply::bulk("histogram_usec"), Reply::Map(bins))];
-        Some((Reply::bulk(entry.name), Reply::Map(fields)))
+        let bins =
+            bins.into_iter().map(|(bound, seen)| (Reply::unsigned(bound), Reply::unsigned(seen))).collect();
+        let fields = [("calls", Reply::unsigned(calls)), ("histogram_usec", Reply::Map(bins))];
+        Some((Reply::bulk(entry.name), Reply::fields(fields)))
     });
     Ok(Pending::Ready(Reply::Map(rows.collect())))
 }

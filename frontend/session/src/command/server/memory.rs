@@ -133,7 +133,7 @@ fn stats(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandEr
             gateway.coordinator.count(Accuracy::ExactKeys).await?.values().map(|count| count.live).sum();
         let (resident, peak) = (process::resident_bytes(), process::peak_bytes());
         let integer = |value: u64| Reply::Integer(value.cast_signed());
-        let fields = [
+        Ok(Reply::fields([
             ("peak.allocated", integer(peak)),
             ("total.allocated", integer(resident)),
             ("replication.backlog", integer(0)),
@@ -148,8 +148,7 @@ fn stats(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandEr
             ("dataset.bytes", integer(0)),
             ("dataset.percentage", Reply::Double(0.0)),
             ("peak.percentage", Reply::Double(100.0 * resident as f64 / peak.max(1) as f64)),
-        ];
-        Ok(Reply::Map(fields.map(|(name, value)| (Reply::bulk(name), value)).into()))
+        ]))
     }))
 }
 

@@ -51,12 +51,11 @@ pub(super) static MODULE: Spec = Spec {
 
 fn module_list(_: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
     Ok(Pending::Ready(Reply::array(MODULES.map(|module| {
-        let fields = [
+        Reply::fields([
             ("name", Reply::bulk(module.name)),
             ("ver", Reply::Integer(module.version)),
             ("path", Reply::bulk("")),
             ("args", Reply::array([])),
-        ];
-        Reply::Map(fields.map(|(name, value)| (Reply::bulk(name), value)).into())
+        ])
     }))))
 }

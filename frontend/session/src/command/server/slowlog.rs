@@ -1,8 +1,7 @@
 //! SLOWLOG.
 
 use tercet_commands::{
-    Args, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Syntax, Tips, parse_i64,
-    wrong_subcommand_arity,
+    Args, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Syntax, Tips, wrong_subcommand_arity,
 };
 use tercet_runner::Pending;
 
@@ -76,16 +75,13 @@ pub(super) static SLOWLOG: Spec = Spec {
 };
 
 fn get(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
-    let count = if args.is_empty() {
-        GET_DEFAULT
-    } else {
-        let text = args.next_bytes()?;
-        if !args.is_empty() {
-            return Err(wrong_subcommand_arity("SLOWLOG", "GET"));
+    let count = match args.len() {
+        0 => GET_DEFAULT,
+        1 => {
+            let count = args.next_at_least(-1, "ERR count should be greater than or equal to -1")?;
+            usize::try_from(count).unwrap_or(usize::MAX)
         }
-        let count = parse_i64(&text).filter(|count| *count >= -1);
-        let count = count.ok_or(CommandError::text("ERR count should be greater than or equal to -1"))?;
-        usize::try_from(count).unwrap_or(usize::MAX)
+        _ => return Err(wrong_subcommand_arity("SLOWLOG", "GET")),
     };
     let entries = context.gateway.slowlog.newest(count);
     Ok(Pending::Ready(Reply::Array(entries.into_iter().map(describe).collect())))
@@ -103,8 +99,7 @@ fn describe(entry: Entry) -> Reply {
 }
 
 fn len(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    let len = i64::try_from(context.gateway.slowlog.len()).unwrap_or(i64::MAX);
-    Ok(Pending::Ready(Reply::Integer(len)))
+    Ok(Pending::Ready(Reply::length(context.gateway.slowlog.len())))
 }
 
 fn reset(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {

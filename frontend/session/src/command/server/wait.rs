@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use tercet_commands::{
-    Args, Category, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Syntax, Tips, parse_i64,
+    Args, Category, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Syntax, Tips, next_millis,
 };
 use tercet_runner::{Failure, Pending};
 
@@ -54,7 +54,7 @@ pub(super) static WAITAOF: Spec = Spec {
 
 fn wait(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
     let wanted = args.next_i64()?;
-    let timeout = next_timeout(&mut args)?;
+    let timeout = next_millis(&mut args)?;
     let copies = copies(context, wanted, timeout);
     Ok(Pending::later(async move { Ok(Reply::Integer(copies.await?)) }))
 }
@@ -63,18 +63,9 @@ fn wait_aof(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending,
     let local = args.next_i64().ok().filter(|local| (0..=1).contains(local));
     local.ok_or(CommandError::text("ERR value is out of range, must be between 0 and 1"))?;
     let wanted = args.next_at_least(0, "ERR value is out of range, must be positive")?;
-    let timeout = next_timeout(&mut args)?;
+    let timeout = next_millis(&mut args)?;
     let copies = copies(context, wanted, timeout);
     Ok(Pending::later(async move { Ok(Reply::array([Reply::Integer(1), Reply::Integer(copies.await?)])) }))
-}
-
-/// Parses the next argument as a timeout in milliseconds. Returns `None` for 0, which means waiting
-/// for ever.
-fn next_timeout(args: &mut Args) -> Result<Option<Duration>, CommandError> {
-    let millis = parse_i64(&args.next_bytes()?);
-    let millis = millis.ok_or(CommandError::text("ERR timeout is not an integer or out of range"))?;
-    let millis = u64::try_from(millis).map_err(|_| CommandError::text("ERR timeout is negative"))?;
-    Ok((millis > 0).then(|| Duration::from_millis(millis)))
 }
 
 /// Returns how many copies beside the first every acknowledged write has, which is the answer of WAIT. If a quorum

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tercet_commands::{Args, CommandError, Keys, Property, Reply, Syntax, Tips, parse_i64, quoted};
+use tercet_commands::{Args, CommandError, Keys, Property, Reply, Syntax, Tips, quoted};
 use tercet_runner::Pending;
 
 use super::super::ROW;
@@ -65,9 +65,7 @@ fn parse(args: &mut Args, users: &Users) -> Result<Filter, CommandError> {
             return Err(CommandError::SYNTAX);
         }
         if args.take_keyword("ID") {
-            let id = parse_i64(&args.next_bytes()?).filter(|id| *id >= 1);
-            let id = id.ok_or(CommandError::text("ERR client-id should be greater than 0"))?;
-            filter.id = Some(id.unsigned_abs());
+            filter.id = Some(args.next_at_least(1, "ERR client-id should be greater than 0")?.unsigned_abs());
         } else if args.take_keyword("TYPE") {
             filter.client_type = Some(ClientType::parse(&args.next_bytes()?)?);
         } else if args.take_keyword("MAXAGE") {
@@ -84,13 +82,8 @@ fn parse(args: &mut Args, users: &Users) -> Result<Filter, CommandError> {
                 return Err(CommandError::text(format!("ERR No such user '{user}'")));
             }
         } else if args.take_keyword("SKIPME") {
-            filter.include_me = if args.take_keyword("NO") {
-                true
-            } else if args.take_keyword("YES") {
-                false
-            } else {
-                return Err(CommandError::SYNTAX);
-            };
+            filter.include_me =
+                args.take_choice(&[("NO", true), ("YES", false)]).ok_or(CommandError::SYNTAX)?;
         } else {
             return Err(CommandError::SYNTAX);
         }

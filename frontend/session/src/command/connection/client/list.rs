@@ -56,8 +56,7 @@ pub(super) static LIST: Spec = Spec {
 };
 
 fn id(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    let id = i64::try_from(context.session.client.id).unwrap_or(i64::MAX);
-    Ok(Pending::Ready(Reply::Integer(id)))
+    Ok(Pending::Ready(Reply::unsigned(context.session.client.id)))
 }
 
 fn info(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {

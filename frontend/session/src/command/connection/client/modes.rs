@@ -50,17 +50,10 @@ pub(super) static NO_TOUCH: Spec = Spec {
 };
 
 fn reply(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
-    let mode = &mut context.session.reply_mode;
-    if args.take_keyword("ON") {
-        *mode = ReplyMode::On;
-    } else if args.take_keyword("OFF") {
-        *mode = ReplyMode::Off;
-    } else if args.take_keyword("SKIP") {
-        if *mode != ReplyMode::Off {
-            *mode = ReplyMode::SkipNext;
-        }
-    } else {
-        return Err(CommandError::SYNTAX);
+    let choices = [("ON", ReplyMode::On), ("OFF", ReplyMode::Off), ("SKIP", ReplyMode::SkipNext)];
+    match (args.take_choice(&choices).ok_or(CommandError::SYNTAX)?, context.session.reply_mode) {
+        (ReplyMode::SkipNext, ReplyMode::Off) => {}
+        (mode, _) => context.session.reply_mode = mode,
     }
     // This reply is sent only for ON, because the connection checks the mode afterwards.
     Ok(Pending::Ready(Reply::OK))
@@ -79,11 +72,5 @@ fn no_touch(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending,
 }
 
 fn on_or_off(args: &mut Args) -> Result<bool, CommandError> {
-    if args.take_keyword("ON") {
-        Ok(true)
-    } else if args.take_keyword("OFF") {
-        Ok(false)
-    } else {
-        Err(CommandError::SYNTAX)
-    }
+    args.take_choice(&[("ON", true), ("OFF", false)]).ok_or(CommandError::SYNTAX)
 }

@@ -206,13 +206,8 @@ fn shards(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandE
             ("replication-offset", Reply::Integer(node.offset.cast_signed())),
             ("health", Reply::bulk("online")),
         ];
-        let fields = [("id", Reply::bulk(node.id))]
-            .into_iter()
-            .chain(ports)
-            .chain(address)
-            .chain(hostname)
-            .chain(state);
-        Reply::Map(fields.map(|(name, value)| (Reply::bulk(name), value)).collect())
+        let id = [("id", Reply::bulk(node.id))];
+        Reply::fields(id.into_iter().chain(ports).chain(address).chain(hostname).chain(state))
     };
     let shard = move |group: &[Node]| {
         Reply::Map(vec![

@@ -103,7 +103,7 @@ impl Arguments {
         if !argument.parts().is_empty() {
             fields.push(("arguments", self.describe_all(argument.parts())));
         }
-        Reply::Map(fields.into_iter().map(|(name, value)| (Reply::bulk(name), value)).collect())
+        Reply::fields(fields)
     }
 
     /// Returns the index of the specification for the next key argument. The first key has the first one. The

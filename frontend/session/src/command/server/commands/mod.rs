@@ -59,6 +59,5 @@ pub(super) static COMMAND: Spec = Spec {
 };
 
 fn count(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    let count = i64::try_from(context.gateway.table.commands().count()).unwrap_or(i64::MAX);
-    Ok(Pending::Ready(Reply::Integer(count)))
+    Ok(Pending::Ready(Reply::length(context.gateway.table.commands().count())))
 }

@@ -13,7 +13,7 @@ use super::ROW;
 use crate::clients::Port;
 use crate::command::help::HELP;
 use crate::command::table::unknown_command;
-use crate::command::{Handler, SessionContext, Spec};
+use crate::command::{Handler, SessionContext, SessionHandler, Spec};
 use crate::gateway::Gateway;
 use crate::roles::{Link, Roles, Upstream, sentinel_address, split};
 
@@ -32,8 +32,6 @@ const LINK_FIELDS: &[&str] = &[
     "down-after-milliseconds",
 ];
 
-type Run = fn(&mut SessionContext<'_>, Args) -> Result<Pending, CommandError>;
-
 /// Builds the row of a SENTINEL subcommand that only asks a question. It is not administrative, because
 /// applications ask with their own users.
 const fn question(
@@ -41,7 +39,7 @@ const fn question(
     arity: i16,
     syntax: &'static str,
     summary: &'static str,
-    run: Run,
+    run: SessionHandler,
 ) -> Spec {
     let flags = &[Flag::NoScript, Flag::Loading, Flag::Stale];
     Spec {
