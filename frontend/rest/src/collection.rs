@@ -14,16 +14,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::ser::{Error, Serialize, SerializeMap, SerializeSeq, Serializer};
+use serde::ser::{Error, Serialize, Serializer};
 use serde_json::value::RawValue;
-use tercet_commands::double;
 use tercet_common::memory::Headroom;
-use tercet_common::value::{StreamEntry, StreamId};
+use tercet_common::value::StreamId;
 use tercet_common::{Content, Row, UnixMillis, Value};
 use tercet_coordinator::api::{OpError, check_loadable, data_of};
 
 use super::json::{Text, as_text};
 use super::loads::Loads;
+use super::v1::value::{Score, StreamEntry};
 
 /// Renders a live row for a client: a string as it is, a collection as JSON.
 pub(super) fn shown(row: &Row, now: UnixMillis) -> Result<Bytes, OpError> {
@@ -68,21 +68,14 @@ impl Serialize for Json<'_> {
             Value::List(list) => out.collect_seq(list.iter().map(Text)),
             Value::Set(set) => out.collect_seq(set.iter().map(Text)),
             Value::SortedSet(set) => {
-                let mut map = out.serialize_map(Some(set.len()))?;
-                for (member, score) in set.iter() {
-                    match score.get() {
-                        score if score.is_finite() => map.serialize_entry(&Text(member), &score)?,
-                        score => map.serialize_entry(&Text(member), &double::format(score))?,
-                    }
-                }
-                map.end()
+                out.collect_map(set.iter().map(|(member, score)| (Text(member), Score(score.get()))))
             }
             Value::Stream(stream) => {
-                let mut seq = out.serialize_seq(Some(stream.len()))?;
-                for entry in stream.range(StreamId::MIN..=StreamId::MAX) {
-                    seq.serialize_element(&Entry::new(&entry))?;
-                }
-                seq.end()
+                out.collect_seq(stream.range(StreamId::MIN..=StreamId::MAX).map(|entry| {
+                    let mut words = entry.words().map(Text);
+                    let fields = std::iter::from_fn(|| words.next().zip(words.next())).collect();
+                    StreamEntry { id: Some(entry.id.to_string()), fields }
+                }))
             }
             Value::Bloom(bloom) => serde_json::json!({
                 "capacity": bloom.capacity(),
@@ -98,20 +91,6 @@ impl Serialize for Json<'_> {
                 serde_json::from_slice::<&RawValue>(text.as_bytes()).map_err(S::Error::custom)?.serialize(out)
             }
         }
-    }
-}
-
-#[derive(serde::Serialize)]
-struct Entry {
-    id: String,
-    fields: Vec<[String; 2]>,
-}
-
-impl Entry {
-    fn new(entry: &StreamEntry) -> Self {
-        let mut words = entry.words().map(|word| as_text(&word).into_owned());
-        let fields = std::iter::from_fn(|| Some([words.next()?, words.next()?])).collect();
-        Self { id: entry.id.to_string(), fields }
     }
 }
 

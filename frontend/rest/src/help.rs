@@ -69,26 +69,19 @@ pub(super) async fn index(caller: Caller, target: Uri, headers: HeaderMap) -> Re
 }
 
 pub(super) async fn problems() -> Response {
-    let mut page = String::new();
-    for kind in Kind::ALL {
-        explain(kind, &mut page);
-    }
-    text(page)
+    text(Kind::ALL.map(explain).concat())
 }
 
 /// Serves `/problems/{name}`, the explanation that the `type` of a problem document points to.
 pub(super) async fn problem(Path(name): Path<String>) -> Result<Response, Problem> {
-    let kind = Kind::ALL.into_iter().find(|kind| kind.facts().name == name);
-    let kind = kind.ok_or_else(|| Problem::new(Kind::UnknownPath, "`GET /problems` lists the problems"))?;
-    let mut page = String::new();
-    explain(kind, &mut page);
-    Ok(text(page))
+    let kind = Kind::named(&name)
+        .ok_or_else(|| Problem::new(Kind::UnknownPath, "`GET /problems` lists the problems"))?;
+    Ok(text(explain(kind)))
 }
 
-fn explain(kind: Kind, page: &mut String) {
+fn explain(kind: Kind) -> String {
     let facts = kind.facts();
-    // Writing to a string cannot fail.
-    let _ = writeln!(page, "{} ({})\n{}\n{}\n", facts.name, facts.status, facts.title, facts.meaning);
+    format!("{} ({})\n{}\n{}\n\n", facts.name, facts.status, facts.title, facts.meaning)
 }
 
 /// Check that the process lives

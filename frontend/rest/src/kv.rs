@@ -79,9 +79,7 @@ pub(super) async fn read(caller: Caller, target: Uri, headers: HeaderMap) -> Res
             let held = app.gateway.memory.reserve(value.len())?;
             let source = format!(" (Source: {})", found.source);
             let text = Pieces::new([Bytes::from_static(b"Value: "), value, source.into()], held);
-            let mut response = Body::new(text).into_response();
-            response.headers_mut().insert(header::CONTENT_TYPE, TEXT);
-            response
+            ([(header::CONTENT_TYPE, TEXT)], Body::new(text)).into_response()
         }
     };
     let headers = response.headers_mut();
@@ -116,8 +114,7 @@ pub(super) async fn delete(caller: Caller, target: Uri, headers: HeaderMap) -> R
 }
 
 fn acknowledge(done: &str, written: &Written) -> Response {
-    let mut response = acknowledgement(done, written).into_response();
-    response.headers_mut().insert(header::CONTENT_TYPE, TEXT);
+    let mut response = ([(header::CONTENT_TYPE, TEXT)], acknowledgement(done, written)).into_response();
     if done == "Stored" {
         describe(response.headers_mut(), written.ballot, &written.clock);
     }

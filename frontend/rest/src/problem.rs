@@ -99,6 +99,11 @@ impl Kind {
         Self::ReadOnly,
     ];
 
+    /// Returns the kind whose page is `/problems/{name}`.
+    pub(super) fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.facts().name == name)
+    }
+
     pub(super) fn facts(self) -> Facts {
         use StatusCode as S;
         let (status, name, title, outcome, meaning) = match self {
@@ -382,10 +387,7 @@ impl Problem {
     pub(super) fn of_document(json: &[u8]) -> Option<Self> {
         let document: serde_json::Value = serde_json::from_slice(json).ok()?;
         let name = document["type"].as_str()?.strip_prefix("/problems/")?;
-        Some(Self::new(
-            Kind::ALL.into_iter().find(|kind| kind.facts().name == name)?,
-            document["detail"].as_str()?,
-        ))
+        Some(Self::new(Kind::named(name)?, document["detail"].as_str()?))
     }
 
     /// Converts the error reply of a Redis command to an HTTP problem, whose kind follows from the reply's

@@ -66,10 +66,7 @@ impl Serialize for Active {
 }
 
 fn entry(worker: &WorkerStatus) -> Option<(&str, Entry<'_>)> {
-    let active = match worker.health {
-        Health::Alive | Health::Suspect => true,
-        Health::Dead | Health::Unknown => false,
-    };
+    let active = matches!(worker.health, Health::Alive | Health::Suspect);
     let address = worker.address.as_deref().filter(|_| active)?;
     let (address, port) = host_and_port(address);
     Some((worker.id.as_str(), Entry { address, port, last_heartbeat: worker.last_heartbeat_ms }))

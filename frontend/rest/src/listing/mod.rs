@@ -49,7 +49,6 @@ const LIMIT_MAX: usize = 10_000;
 /// chunk.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-const FIRST_PARTITION: PartitionId = PartitionId::new(0).expect("there are partitions");
 const NEXT_CURSOR: HeaderName = HeaderName::from_static("x-tercet-next-cursor");
 
 #[derive(Deserialize, IntoParams)]
@@ -86,12 +85,7 @@ pub(super) async fn list(
     if limit.is_some_and(|limit| !(1..=LIMIT_MAX).contains(&limit)) {
         return Err(Problem::bad_request(format!("`limit` is a number from 1 to {LIMIT_MAX}")));
     }
-    let from = match cursor {
-        None => RowId::start_of(FIRST_PARTITION),
-        Some(text) => {
-            parse_cursor(&text).ok_or_else(|| Problem::bad_request("`cursor` is not one of ours"))?
-        }
-    };
+    let from = start_at(cursor.as_deref())?;
     let format = Format::choose(format.as_deref(), &headers)
         .ok_or_else(|| Problem::bad_request("`format` is `json` or `ndjson`"))?;
     // The sender of a subrequest holds the permit.
@@ -157,7 +151,7 @@ pub(super) fn parse_cursor(text: &str) -> Option<RowId> {
 /// malformed cursor gives the first partition; the route that reads a malformed one refuses it.
 pub(super) fn partition_of_cursor(target: &Uri) -> PartitionId {
     let text = path::parameter(target, "cursor").ok().flatten().unwrap_or_default();
-    parse_cursor(&String::from_utf8_lossy(&text)).map_or(FIRST_PARTITION, |at| at.partition)
+    parse_cursor(&String::from_utf8_lossy(&text)).map_or(PartitionId::MIN, |at| at.partition)
 }
 
 /// The source from which a listing fetches its pages of rows, on behalf of one caller.
@@ -235,6 +229,12 @@ impl Listing {
         self.closed = true;
         Ok(Some(out.into()))
     }
+}
+
+/// Returns the position at which a listing starts: that of the client's cursor, or else the first.
+pub(super) fn start_at(cursor: Option<&str>) -> Result<RowId, Problem> {
+    let start = cursor.map_or(Some(RowId::start_of(PartitionId::MIN)), parse_cursor);
+    start.ok_or_else(|| Problem::bad_request("`cursor` is not one of ours"))
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::encode::Format;
 use super::{
-    FIRST_PARTITION, ListQuery, NEXT_CURSOR, PAGE_ROWS, begin, cursor_text, parse_cursor, partition_of_cursor,
+    ListQuery, NEXT_CURSOR, PAGE_ROWS, begin, cursor_text, parse_cursor, partition_of_cursor, start_at,
 };
 use crate::fan_out::ShardedRequest;
 use crate::path;
@@ -21,8 +21,8 @@ pub(crate) async fn serve(sharded: ShardedRequest) -> Result<Response, Problem> 
     let (app, head) = (&sharded.caller.app, &sharded.whole.head);
     app.database(&head.uri)?;
     let (query, _permit) = (path::query::<ListQuery>(&head.uri)?, begin(app)?);
-    let from = query.cursor.as_deref().map_or(Some(RowId::start_of(FIRST_PARTITION)), parse_cursor);
-    let (None, Some(from), Some(format)) =
+    let from = start_at(query.cursor.as_deref());
+    let (None, Ok(from), Some(format)) =
         (query.limit, from, Format::choose(query.format.as_deref(), &head.headers))
     else {
         // The request asks for a single page, or is malformed, so one shard can answer it.

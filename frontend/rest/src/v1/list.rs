@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use axum::response::Response;
 use http::Uri;
 use serde::{Deserialize, Serialize};
-use tercet_common::{KeyFilter, ListedKey, PartitionId};
+use tercet_common::{KeyFilter, ListedKey};
 use tercet_coordinator::RowId;
 use tokio::time::timeout;
 use utoipa::{IntoParams, ToSchema};
@@ -14,7 +14,7 @@ use super::item::Document;
 use super::value::Type;
 use crate::caller::Caller;
 use crate::json;
-use crate::listing::{cursor_text, parse_cursor};
+use crate::listing::{cursor_text, start_at};
 use crate::path::{self, Limit, Prefix, Selection};
 use crate::problem::Problem;
 
@@ -52,12 +52,7 @@ pub(crate) async fn list_keys(caller: Caller, target: Uri) -> Result<Response, P
     let database = caller.app.database(&target)?;
     let filter =
         KeyFilter { database, prefix: Prefix::of(&target)?.prefix, data_type: query.r#type.map(Into::into) };
-    let mut next = Some(match query.cursor {
-        None => RowId::start_of(PartitionId::MIN),
-        Some(text) => {
-            parse_cursor(&text).ok_or_else(|| Problem::bad_request("`cursor` is not one of ours"))?
-        }
-    });
+    let mut next = Some(start_at(query.cursor.as_deref())?);
 
     let (mut keys, mut bytes, started) = (Vec::new(), 0, Instant::now());
     while let Some(from) = next {

@@ -146,13 +146,13 @@ fn stream_entries(entries: Vec<StreamEntry>) -> Result<Vec<Words>, Problem> {
 /// An entry of a stream.
 #[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct StreamEntry {
+pub(crate) struct StreamEntry {
     /// When an entry is added without an id, it gets the next one.
     #[schema(pattern = "^[0-9]+-[0-9]+$")]
-    pub(super) id: Option<String>,
+    pub(crate) id: Option<String>,
     /// Pairs of name and value.
     #[schema(value_type = Vec<(String, String)>, min_items = 1)]
-    pub(super) fields: Vec<(Text, Text)>,
+    pub(crate) fields: Vec<(Text, Text)>,
 }
 
 impl StreamEntry {
@@ -178,7 +178,7 @@ pub(super) fn entry_id(id: Bytes) -> Result<Bytes, Problem> {
 
 /// A number, `"inf"` or `"-inf"`. Its schema is in [`crate::openapi`].
 #[derive(ToSchema)]
-pub(super) struct Score(pub(super) f64);
+pub(crate) struct Score(pub(crate) f64);
 
 impl Score {
     pub(super) fn word(&self) -> Bytes {
