@@ -10,7 +10,7 @@ use tercet_commands::Reply;
 use crate::chunks::{Bytecode, CompileError, Source};
 use crate::host::{Host, Stop};
 use crate::library::redis;
-use crate::raise::{Args, Raise, function};
+use crate::raise::{Args, Raise, error, function};
 use crate::run::with_run;
 use crate::sandbox::{Sandbox, ScriptOutcome};
 use crate::script::Flags;
@@ -179,10 +179,6 @@ pub(crate) fn loading_table(lua: &Lua) -> mlua::Result<Table> {
     Ok(table)
 }
 
-fn error(text: impl std::fmt::Display) -> Raise {
-    Raise::Reply(format!("ERR {text}"))
-}
-
 fn register(args: &Args<'_>) -> Result<(), Raise> {
     if with_run(args.lua, |run| run.functions.is_none())? {
         return Err(error("redis.register_function can only be called on FUNCTION LOAD command"));
@@ -240,29 +236,19 @@ fn named(args: &Args<'_>) -> Result<Registered, Raise> {
         ));
     };
     let (mut name, mut description, mut callback, mut flags) = (None, None, None, Flags::default());
+    let wrong = |argument, kind| {
+        error(&format!("{argument} argument given to redis.register_function must be a {kind}"))
+    };
     for pair in table.pairs::<Value, Value>() {
         let (key, value) = pair?;
         let key = text(&key)
             .ok_or_else(|| error("named argument key given to redis.register_function is not a string"))?;
         match key.to_ascii_lowercase().as_str() {
-            "function_name" => {
-                let wrong =
-                    || error("function_name argument given to redis.register_function must be a string");
-                name = Some(text(&value).ok_or_else(wrong)?);
+            "function_name" => name = Some(text(&value).ok_or_else(|| wrong("function_name", "string"))?),
+            "description" => description = Some(text(&value).ok_or_else(|| wrong("description", "string"))?),
+            "callback" => {
+                callback = Some(value.as_function().ok_or_else(|| wrong("callback", "function"))?.clone())
             }
-            "description" => {
-                let wrong =
-                    || error("description argument given to redis.register_function must be a string");
-                description = Some(text(&value).ok_or_else(wrong)?);
-            }
-            "callback" => match value {
-                Value::Function(function) => callback = Some(function),
-                _ => {
-                    return Err(error(
-                        "callback argument given to redis.register_function must be a function",
-                    ));
-                }
-            },
             "flags" => flags = read_flags(&value)?,
             _ => return Err(error("unknown argument given to redis.register_function")),
         }

@@ -5,6 +5,7 @@
 
 use mlua::{Error, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Value};
 
+use crate::reply::single;
 use crate::run::void_trial;
 
 /// The chunk name of the sandbox's own Lua code. Errors never name such a chunk as the place where a script
@@ -86,9 +87,7 @@ pub(crate) fn thrown(lua: &Lua, value: Value) -> mlua::Result<Value> {
 
 /// Builds the table `{err = text}`, by which a script sees an error reply.
 pub(crate) fn error_table(lua: &Lua, text: &str) -> mlua::Result<Value> {
-    let table = lua.create_table_with_capacity(0, 1)?;
-    table.raw_set("err", text)?;
-    Ok(Value::Table(table))
+    single(lua, "err", text)
 }
 
 /// Returns the place of the running function's call as the prefix of an error message, such as
@@ -195,4 +194,17 @@ pub(crate) fn type_name(value: &Value) -> &'static str {
         Value::LightUserData(_) | Value::Error(_) => "userdata",
         value => value.type_name(),
     }
+}
+
+/// Calls a function of the script through `pcall`, so that the value of an error that it raises stays as it is.
+pub(crate) fn call(lua: &Lua, function: &Function, mut arguments: MultiValue) -> Result<Value, Raise> {
+    let protected: Function = lua.named_registry_value("pcall")?;
+    arguments.push_front(Value::Function(function.clone()));
+    let (is_fine, value): (bool, Value) = protected.call(arguments)?;
+    if is_fine { Ok(value) } else { Err(Raise::Value(value)) }
+}
+
+/// Returns the error reply `ERR text`, to be raised.
+pub(crate) fn error(text: &str) -> Raise {
+    Raise::Reply(format!("ERR {text}"))
 }

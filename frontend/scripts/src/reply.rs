@@ -74,7 +74,7 @@ fn string(lua: &Lua, bytes: &[u8]) -> mlua::Result<Value> {
     lua.create_string(bytes).map(Value::String)
 }
 
-fn single(lua: &Lua, name: &str, value: impl mlua::IntoLua) -> mlua::Result<Value> {
+pub(crate) fn single(lua: &Lua, name: &str, value: impl mlua::IntoLua) -> mlua::Result<Value> {
     let table = lua.create_table_with_capacity(0, 1)?;
     table.raw_set(name, value)?;
     Ok(Value::Table(table))
@@ -143,13 +143,9 @@ impl<'a> FromLua<'a> {
     }
 
     fn spend(&mut self, len: usize) -> mlua::Result<()> {
-        match self.left.checked_sub(len + VALUE_BYTES) {
-            Some(left) => {
-                self.left = left;
-                Ok(())
-            }
-            None => Err(mlua::Error::MemoryError("the reply is too large".to_owned())),
-        }
+        let too_large = || mlua::Error::MemoryError("the reply is too large".to_owned());
+        self.left = self.left.checked_sub(len + VALUE_BYTES).ok_or_else(too_large)?;
+        Ok(())
     }
 
     fn bytes(&mut self, text: &LuaString) -> mlua::Result<Bytes> {

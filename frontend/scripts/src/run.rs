@@ -90,10 +90,7 @@ pub(crate) fn watch(lua: &Lua, limits: Limits) -> mlua::Result<()> {
 }
 
 fn cancellation_hook(lua: &Lua, _: &Debug<'_>) -> mlua::Result<VmState> {
-    match check(lua) {
-        Ok(()) => Ok(VmState::Continue),
-        Err(error) => Err(error),
-    }
+    check(lua).map(|()| VmState::Continue)
 }
 
 /// Fails if the script is to be stopped. Library functions that may compute for long call this from time to

@@ -1,10 +1,10 @@
 //! Lua's basic functions in a form that lets no script escape the sandbox, and `os.clock`.
 
 use mlua::chunk::ChunkMode;
-use mlua::{Function, Lua, Table, Value};
+use mlua::{Lua, MultiValue, Table, Value};
 
 use crate::chunks::TRIAL_CODE_BYTES_MAX;
-use crate::raise::{Args, Raise, function, thrown, type_name};
+use crate::raise::{Args, Raise, call, function, thrown, type_name};
 use crate::run::{check, void_trial, with_run};
 
 /// The text that `getmetatable` shows for a hidden metatable. It must equal `HIDDEN` in `sandbox.lua`.
@@ -57,7 +57,7 @@ fn compile(args: &Args<'_>) -> Result<(Value, Value), Raise> {
     let mut source = Vec::new();
     match args.get(1) {
         Value::Function(pieces) => loop {
-            match call(args.lua, pieces)? {
+            match call(args.lua, pieces, MultiValue::new())? {
                 Value::Nil => break,
                 Value::String(piece) if piece.as_bytes().is_empty() => break,
                 Value::String(piece) => source.extend_from_slice(&piece.as_bytes()),
@@ -90,12 +90,6 @@ fn compile(args: &Args<'_>) -> Result<(Value, Value), Raise> {
         }
         Err(error) => Err(error.into()),
     }
-}
-
-fn call(lua: &Lua, function: &Function) -> Result<Value, Raise> {
-    let protected: Function = lua.named_registry_value("pcall")?;
-    let (is_fine, value): (bool, Value) = protected.call(function)?;
-    if is_fine { Ok(value) } else { Err(Raise::Value(value)) }
 }
 
 /// Implements Lua's `collectgarbage` for scripts. Only `count` and `collect` have an effect, so that a script

@@ -2,7 +2,7 @@
 
 use mlua::{Lua, Table, Value};
 
-use crate::raise::{Raise, function};
+use crate::raise::{Args, Raise, function};
 use crate::run::with_run;
 
 const NUMBERS: u64 = 1 << 31;
@@ -31,31 +31,28 @@ impl Rand48 {
 }
 
 pub(crate) fn register(lua: &Lua, math: &Table) -> mlua::Result<()> {
-    math.raw_set(
-        "random",
-        function(lua, |args| {
-            let (low, high) = match args.len() {
-                0 => (None, 0),
-                1 => (Some(1), args.integer(1)?),
-                2 => (Some(args.integer(1)?), args.integer(2)?),
-                _ => return Err(Raise::text("wrong number of arguments")),
-            };
-            if low.is_some_and(|low| low > high) {
-                return Err(Raise::Argument(args.len(), "interval is empty".to_owned()));
-            }
-            let unit =
-                with_run(args.lua, |run| run.random.next() % (NUMBERS - 1))? as f64 / (NUMBERS - 1) as f64;
-            Ok(Value::Number(match low {
-                None => unit,
-                Some(low) => (unit * (high as f64 - low as f64 + 1.0)).floor() + low as f64,
-            }))
-        })?,
-    )?;
-    math.raw_set(
-        "randomseed",
-        function(lua, |args| {
-            let seed = args.integer(1)? as i32;
-            with_run(args.lua, |run| run.random = Rand48::of_script(seed))
-        })?,
-    )
+    math.raw_set("random", function(lua, random)?)?;
+    math.raw_set("randomseed", function(lua, set_seed)?)
+}
+
+fn random(args: &Args<'_>) -> Result<Value, Raise> {
+    let (low, high) = match args.len() {
+        0 => (None, 0),
+        1 => (Some(1), args.integer(1)?),
+        2 => (Some(args.integer(1)?), args.integer(2)?),
+        _ => return Err(Raise::text("wrong number of arguments")),
+    };
+    if low.is_some_and(|low| low > high) {
+        return Err(Raise::Argument(args.len(), "interval is empty".to_owned()));
+    }
+    let unit = with_run(args.lua, |run| run.random.next() % (NUMBERS - 1))? as f64 / (NUMBERS - 1) as f64;
+    Ok(Value::Number(match low {
+        None => unit,
+        Some(low) => (unit * (high as f64 - low as f64 + 1.0)).floor() + low as f64,
+    }))
+}
+
+fn set_seed(args: &Args<'_>) -> Result<(), Raise> {
+    let seed = args.integer(1)? as i32;
+    with_run(args.lua, |run| run.random = Rand48::of_script(seed))
 }

@@ -6,8 +6,8 @@ use smallvec::SmallVec;
 use tercet_commands::{Reply, double};
 
 use crate::host::LogLevel;
-use crate::raise::{Args, Raise, error_table, function};
-use crate::reply::{to_lua, with_code};
+use crate::raise::{Args, Raise, error, error_table, function};
+use crate::reply::{self, to_lua, with_code};
 use crate::run::{Run, check, check_text, stop, with_run};
 
 /// The Redis version whose scripting interface this sandbox offers.
@@ -89,10 +89,6 @@ fn words(args: &Args<'_>) -> Result<Vec<Bytes>, Raise> {
     Ok(ends.iter().map(|&end| text.slice(std::mem::replace(&mut start, end)..end)).collect())
 }
 
-fn error(text: &str) -> Raise {
-    Raise::Reply(format!("ERR {text}"))
-}
-
 fn call(args: &Args<'_>, raises: bool) -> Result<Value, Raise> {
     let (reply, resp) = match words(args) {
         Ok(words) => {
@@ -125,9 +121,7 @@ fn single(args: &Args<'_>, field: &str) -> Result<Value, Raise> {
         let text = text.strip_prefix('-').unwrap_or(&text);
         return Ok(error_table(args.lua, with_code(text).trim_end_matches(['\r', '\n']))?);
     }
-    let table = args.lua.create_table_with_capacity(0, 1)?;
-    table.raw_set(field, text)?;
-    Ok(Value::Table(table))
+    Ok(reply::single(args.lua, field, text)?)
 }
 
 fn sha1hex(args: &Args<'_>) -> Result<String, Raise> {

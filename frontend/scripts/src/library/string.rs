@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use mlua::{Function, Lua, MultiValue, Table, Value};
 
 use super::pattern::{Capture, Match, Matcher, PatternError};
-use crate::raise::{Args, Raise, function, type_name};
+use crate::raise::{Args, Raise, call, function, type_name};
 use crate::run::{check, check_text};
 
 const SPECIAL: &[u8] = b"^$*+?.([%-";
@@ -51,7 +51,7 @@ fn find(args: &Args<'_>, is_find: bool) -> Result<MultiValue, Raise> {
     let start = start.min(text.len());
     let is_plain = !matches!(args.get(4), Value::Nil | Value::Boolean(false));
     if is_find && (is_plain || !pattern.iter().any(|b| SPECIAL.contains(b))) {
-        let found = find_plain(&text[start..], &pattern);
+        let found = memchr::memmem::find(&text[start..], &pattern);
         let ends = |at: usize| [number(start + at + 1), number(start + at + pattern.len())];
         return Ok(
             found.map_or_else(|| MultiValue::from_vec(vec![Value::Nil]), |at| ends(at).into_iter().collect())
@@ -68,10 +68,6 @@ fn find(args: &Args<'_>, is_find: bool) -> Result<MultiValue, Raise> {
     results.push_front(number(found.range.end));
     results.push_front(number(found.range.start + 1));
     Ok(results)
-}
-
-fn find_plain(text: &[u8], word: &[u8]) -> Option<usize> {
-    memchr::memmem::find(text, word)
 }
 
 fn gmatch(args: &Args<'_>) -> Result<Function, Raise> {
@@ -176,15 +172,6 @@ fn fill(lua: &Lua, text: &[u8], found: &Match, template: &[u8], result: &mut Vec
     }
     result.extend_from_slice(rest);
     Ok(())
-}
-
-/// Calls a function of the script under `pcall`, so that any value that it throws is passed on unchanged.
-fn call(lua: &Lua, function: &Function, arguments: MultiValue) -> Result<Value, Raise> {
-    let protected: Function = lua.named_registry_value("pcall")?;
-    let mut arguments = arguments;
-    arguments.push_front(Value::Function(function.clone()));
-    let (is_fine, value): (bool, Value) = protected.call(arguments)?;
-    if is_fine { Ok(value) } else { Err(Raise::Value(value)) }
 }
 
 fn number(n: usize) -> Value {
