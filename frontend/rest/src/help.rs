@@ -1,6 +1,5 @@
 //! The routes for health, metrics, status and help.
 
-use std::fmt::Write as _;
 use std::sync::Arc;
 
 use axum::Json;
