@@ -16,7 +16,8 @@ pub struct Damaged;
 pub(crate) type Record<'a> = (&'a [u8], Option<&'a [u8]>);
 
 /// Appends a number in LEB128: seven bits a byte, the lowest first.
-pub(crate) fn put_number(out: &mut Vec<u8>, mut number: u64) {
+#[inline]
+pub fn put_number(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
         number >>= 7;
@@ -25,7 +26,8 @@ pub(crate) fn put_number(out: &mut Vec<u8>, mut number: u64) {
 }
 
 /// Appends the length of `part` as a LEB128 number, followed by its bytes.
-pub(crate) fn put_part(out: &mut Vec<u8>, part: &[u8]) {
+#[inline]
+pub fn put_part(out: &mut Vec<u8>, part: &[u8]) {
     put_number(out, part.len() as u64);
     out.extend_from_slice(part);
 }
@@ -43,7 +45,7 @@ pub(crate) fn record_len(name: &[u8], data: &[u8]) -> usize {
 }
 
 #[inline]
-pub(crate) fn take_number(input: &mut &[u8]) -> Result<u64, Damaged> {
+pub fn take_number(input: &mut &[u8]) -> Result<u64, Damaged> {
     // Every search in a block reads dozens of short lengths, so their case is small enough to be inlined.
     if let [byte @ ..0x80, rest @ ..] = *input {
         *input = rest;
@@ -80,7 +82,7 @@ fn take<'a>(input: &mut &'a [u8], len: u64) -> Result<&'a [u8], Damaged> {
 }
 
 #[inline]
-pub(crate) fn take_part<'a>(input: &mut &'a [u8]) -> Result<&'a [u8], Damaged> {
+pub fn take_part<'a>(input: &mut &'a [u8]) -> Result<&'a [u8], Damaged> {
     let len = take_number(input)?;
     take(input, len)
 }

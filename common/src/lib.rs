@@ -10,7 +10,7 @@ mod checksum;
 pub mod clock;
 pub mod damage;
 pub mod earlier;
-mod encoding;
+pub mod encoding;
 pub mod key;
 pub mod listing;
 pub mod memory;

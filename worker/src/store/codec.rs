@@ -7,6 +7,7 @@
 //! of the redo log.
 
 use bytes::Bytes;
+use tercet_common::encoding::{put_number, put_part, take_number, take_part};
 use tercet_common::{
     Ballot, Body, BodyId, Checksum, Content, DataType, Database, Epoch, Incarnation, Key, KeyHash,
     PartitionId, Promise, Row, Term, UnixMillis, VectorClock,
@@ -111,7 +112,7 @@ impl Incarnations {
     }
 
     fn put(&self, out: &mut Vec<u8>) {
-        put(out, self.0.len() as u64);
+        put_number(out, self.0.len() as u64);
         for incarnation in &self.0 {
             out.extend_from_slice(&incarnation.0.to_be_bytes());
         }
@@ -123,15 +124,15 @@ impl Incarnations {
 
     fn put_ballot(&self, out: &mut Vec<u8>, Ballot { epoch, term, seq }: Ballot) {
         for number in [epoch.0, term.n, self.index(term.incarnation), seq] {
-            put(out, number);
+            put_number(out, number);
         }
     }
 
     fn put_clock(&self, out: &mut Vec<u8>, clock: &VectorClock) {
-        put(out, clock.entries().len() as u64);
+        put_number(out, clock.entries().len() as u64);
         for (incarnation, counter) in clock.entries() {
-            put(out, self.index(*incarnation));
-            put(out, *counter);
+            put_number(out, self.index(*incarnation));
+            put_number(out, *counter);
         }
     }
 
@@ -169,7 +170,7 @@ pub(super) fn encode_advances(advances: &[Advance]) -> Vec<u8> {
     let mut out = Vec::with_capacity(16 + advances.len() * 16);
     incarnations.put(&mut out);
     for advance in advances {
-        put(&mut out, u64::from(advance.partition.get()));
+        put_number(&mut out, u64::from(advance.partition.get()));
         incarnations.put_ballot(&mut out, advance.highest);
         incarnations.put_clock(&mut out, &advance.vector);
     }
@@ -203,7 +204,7 @@ pub(super) fn encode_rows<'a>(rows: impl Iterator<Item = &'a Row> + Clone) -> Ve
     let mut out = Vec::with_capacity(AROUND + rows.clone().map(bytes).sum::<usize>());
     incarnations.put(&mut out);
     for row in rows {
-        put_bytes(&mut out, row.key.as_bytes());
+        put_part(&mut out, row.key.as_bytes());
         incarnations.put_ballot(&mut out, row.ballot);
         incarnations.put_clock(&mut out, &row.clock);
         let (body, expires_at) = (row.content.body(), row.content.expires_at());
@@ -226,7 +227,7 @@ pub(super) fn encode_rows<'a>(rows: impl Iterator<Item = &'a Row> + Clone) -> Ve
         out.push(u8::from(expires_at.is_some()));
         expires_at.iter().for_each(|at| out.extend_from_slice(&at.0.to_be_bytes()));
         match body {
-            None => put_bytes(&mut out, row.content.inline_data()),
+            None => put_part(&mut out, row.content.inline_data()),
             Some(Body { id, len, .. }) => {
                 for number in [id.incarnation.0, id.seq, len] {
                     out.extend_from_slice(&number.to_be_bytes());
@@ -276,18 +277,6 @@ fn take_rows(mut bytes: &[u8]) -> Option<Vec<Row>> {
     Some(rows)
 }
 
-fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    put(out, bytes.len() as u64);
-    out.extend_from_slice(bytes);
-}
-
-fn take_bytes(input: &mut &[u8]) -> Option<Bytes> {
-    let len = usize::try_from(take(input)?).ok()?;
-    let (bytes, rest) = input.split_at_checked(len)?;
-    *input = rest;
-    Some(Bytes::copy_from_slice(bytes))
-}
-
 fn take_byte(input: &mut &[u8]) -> Option<u8> {
     take_chunk::<1>(input).map(|chunk| chunk[0])
 }
@@ -298,26 +287,12 @@ fn take_chunk<'a, const N: usize>(input: &mut &'a [u8]) -> Option<&'a [u8; N]> {
     Some(chunk)
 }
 
-/// Appends a number in LEB128: seven bits per byte, lowest first, with the top bit set if more bytes follow.
-fn put(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
+fn take(input: &mut &[u8]) -> Option<u64> {
+    take_number(input).ok()
 }
 
-fn take(input: &mut &[u8]) -> Option<u64> {
-    let mut number = 0;
-    for shift in (0..64).step_by(7) {
-        let (byte, rest) = input.split_first()?;
-        *input = rest;
-        number |= u64::from(byte & 0x7f).checked_shl(shift)?;
-        if byte & 0x80 == 0 {
-            return Some(number);
-        }
-    }
-    None
+fn take_bytes(input: &mut &[u8]) -> Option<Bytes> {
+    take_part(input).ok().map(Bytes::copy_from_slice)
 }
 
 #[cfg(test)]
