@@ -144,36 +144,37 @@ pub(super) fn decode<C: Collection>(bytes: &[u8]) -> Result<C, Damaged> {
     }
 }
 
-/// Returns the edits recorded in a collection so far, and starts a new recording.
 #[cfg(test)]
-pub(super) fn take_edits(collection: &mut impl Collection) -> Option<Vec<u8>> {
-    std::mem::replace(collection.edits(), Edits::since(super::edits::State::new())).into_bytes()
-}
-
-/// Checks that the stored form gives the same value back, and so do the edits since `before`,
-/// applied once or twice.
-#[cfg(test)]
-pub(super) fn check_elements<C: Collection + Clone + PartialEq + std::fmt::Debug>(before: &C, after: &mut C) {
-    assert_eq!(decode::<C>(&encode(after)).as_ref(), Ok(&*after));
-    let (mut next, mut joined) = (Some(0), Vec::new());
-    while let Some((part, rest)) = next.map(|from| encode_part(after, from, 50)) {
-        joined.extend(part);
-        next = rest;
-    }
-    assert_eq!(joined, encode(after));
-    let (Some(edits), mut replica) = (take_edits(after), before.clone()) else { return };
-    for _ in 0..2 {
-        assert_eq!(super::edits::apply(&mut replica, &edits), Ok(()));
-        assert_eq!(replica, *after);
-    }
-}
-
-#[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use proptest::prelude::*;
 
-    use super::super::Hash;
+    use super::super::{Hash, edits};
     use super::*;
+
+    /// Returns the edits recorded in a collection so far, and starts a new recording.
+    pub(in crate::value) fn take_edits(collection: &mut impl Collection) -> Option<Vec<u8>> {
+        std::mem::replace(collection.edits(), Edits::since(edits::State::new())).into_bytes()
+    }
+
+    /// Checks that the stored form gives the same value back, and so do the edits since `before`,
+    /// applied once or twice.
+    pub(in crate::value) fn check_elements<C: Collection + Clone + PartialEq + std::fmt::Debug>(
+        before: &C,
+        after: &mut C,
+    ) {
+        assert_eq!(decode::<C>(&encode(after)).as_ref(), Ok(&*after));
+        let (mut next, mut joined) = (Some(0), Vec::new());
+        while let Some((part, rest)) = next.map(|from| encode_part(after, from, 50)) {
+            joined.extend(part);
+            next = rest;
+        }
+        assert_eq!(joined, encode(after));
+        let (Some(edits), mut replica) = (take_edits(after), before.clone()) else { return };
+        for _ in 0..2 {
+            assert_eq!(edits::apply(&mut replica, &edits), Ok(()));
+            assert_eq!(replica, *after);
+        }
+    }
 
     proptest! {
         #[test]

@@ -248,7 +248,7 @@ mod tests {
 
     use proptest::prelude::*;
 
-    use super::super::elements::{check_elements, take_edits};
+    use super::super::elements::tests::{check_elements, take_edits};
     use super::*;
 
     fn field(value: u8, expires_at: Option<i64>) -> Field {

@@ -160,7 +160,7 @@ mod tests {
     use proptest::prelude::*;
     use proptest::sample::Index;
 
-    use super::super::elements::{check_elements, take_edits};
+    use super::super::elements::tests::{check_elements, take_edits};
     use super::*;
 
     /// A list of items at these positions.

@@ -192,7 +192,7 @@ mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
 
-    use super::super::elements::{check_elements, take_edits};
+    use super::super::elements::tests::{check_elements, take_edits};
     use super::*;
 
     proptest! {

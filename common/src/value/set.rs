@@ -223,7 +223,7 @@ mod tests {
 
     use proptest::prelude::*;
 
-    use super::super::elements::{check_elements, take_edits};
+    use super::super::elements::tests::{check_elements, take_edits};
     use super::*;
 
     fn order(set: &Set) -> String {

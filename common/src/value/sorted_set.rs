@@ -336,7 +336,7 @@ mod tests {
 
     use proptest::prelude::*;
 
-    use super::super::elements::{check_elements, take_edits};
+    use super::super::elements::tests::{check_elements, take_edits};
     use super::*;
 
     fn score(value: impl Into<f64>) -> Score {

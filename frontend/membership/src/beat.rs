@@ -227,29 +227,6 @@ impl Beat {
     }
 }
 
-#[cfg(test)]
-impl Beat {
-    /// The heartbeat of a healthy worker with an empty journal.
-    pub(super) fn plain(worker: &str, uuid: &str, boot_generation: u64) -> Self {
-        Self {
-            worker: WorkerId::new(worker).unwrap(),
-            identity: Identity { uuid: uuid.to_owned(), boot_generation },
-            address: format!("{worker}:7380"),
-            source: None,
-            is_local: false,
-            journal_seq: 0,
-            opened_journal_seq: 0,
-            frontends: 1,
-            zone: String::new(),
-            virtual_nodes: 128,
-            version: "1".to_owned(),
-            symptoms: Vec::new(),
-            jobs: Vec::new(),
-            report: Report { database_commits: true, ..Report::default() },
-        }
-    }
-}
-
 /// Truncates untrusted text for an error message.
 fn shown(text: &str) -> String {
     text.chars().take(NAME_BYTES_MAX).collect()
@@ -291,6 +268,28 @@ pub(super) fn described(config: &RingConfig) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl Beat {
+        /// The heartbeat of a healthy worker with an empty journal.
+        pub(crate) fn plain(worker: &str, uuid: &str, boot_generation: u64) -> Self {
+            Self {
+                worker: WorkerId::new(worker).unwrap(),
+                identity: Identity { uuid: uuid.to_owned(), boot_generation },
+                address: format!("{worker}:7380"),
+                source: None,
+                is_local: false,
+                journal_seq: 0,
+                opened_journal_seq: 0,
+                frontends: 1,
+                zone: String::new(),
+                virtual_nodes: 128,
+                version: "1".to_owned(),
+                symptoms: Vec::new(),
+                jobs: Vec::new(),
+                report: Report { database_commits: true, ..Report::default() },
+            }
+        }
+    }
 
     fn message() -> v1::HeartbeatRequest {
         v1::HeartbeatRequest {

@@ -4,7 +4,7 @@ use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use proptest::sample::Index;
 
-use super::super::elements::{check_elements, take_edits};
+use super::super::elements::tests::{check_elements, take_edits};
 use super::*;
 
 fn parse(json: &str) -> Text {

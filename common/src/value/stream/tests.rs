@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::super::elements::{check_elements, take_edits};
+use super::super::elements::tests::{check_elements, take_edits};
 use super::super::{Collection, Damaged};
 use super::*;
 use crate::UnixMillis;
