@@ -351,26 +351,19 @@ impl Engine {
             (result, answers, work)
         };
         // A needless wake-up costs only one check under the lock.
-        if work.commit {
-            self.commits.notify_one();
-        }
-        if work.read {
-            self.reads.notify_one();
-        }
-        if work.lease_timer {
-            self.lease_timer.notify_one();
-        }
-        if work.promises || work.lease_record {
-            self.promises.notify_one();
-        }
-        if work.scan {
-            self.scans.notify_one();
-        }
-        if work.change {
-            self.changes.notify_one();
-        }
-        if work.conflict {
-            self.conflicts.notify_one();
+        let tasks = [
+            (work.commit, &self.commits),
+            (work.read, &self.reads),
+            (work.lease_timer, &self.lease_timer),
+            (work.promises || work.lease_record, &self.promises),
+            (work.scan, &self.scans),
+            (work.change, &self.changes),
+            (work.conflict, &self.conflicts),
+        ];
+        for (has_work, task) in tasks {
+            if has_work {
+                task.notify_one();
+            }
         }
         self.deliver(answers);
         result

@@ -90,13 +90,12 @@ impl DamageWatch {
 /// Probes once per `interval`, forever, and publishes each result. `reserve_bytes_max` is the setting
 /// `disk-reserve-bytes`.
 pub(crate) async fn probe(
-    engine: Arc<Engine>,
+    streams: Streams,
     interval: Duration,
     reserve_bytes_max: u64,
-    beats: watch::Sender<v1::HeartbeatRequest>,
-    heard: Arc<FrontendReports>,
     mut symptoms: Symptoms,
 ) {
+    let Streams { engine, beats, heard, .. } = streams;
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // Kept when it is overdue: a commit must not be dropped half-way, and a second one would only

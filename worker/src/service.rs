@@ -33,8 +33,7 @@ use tracing::debug;
 use crate::engine::{Engine, Gaps, Refused, Registration, ReplyQueue};
 use crate::replica::Arrival;
 use crate::store::{
-    Count, Counts, DamagedRow, ListOptions, Listing, Page, PieceOf, RowAddress, RowId, ScanOptions,
-    StoreError,
+    Count, Counts, DamagedRow, ListOptions, PieceOf, RowAddress, RowId, ScanOptions, StoreError, row_id,
 };
 
 /// The most rows that one page of a scan may return.
@@ -176,10 +175,15 @@ impl ReplicaService for Service {
                 filter: filter_of(&request).map_err(invalid)?,
             };
             let (listing, gaps) = self.engine.list(from, options).await.map_err(store_status)?;
-            return Ok(Response::new(listing_to_wire(&listing, &gaps)));
+            let keys = Some(keys_to_wire(listing.keys.iter().map(|listed| &listed.key)));
+            return Ok(Response::new(v1::ScanReply {
+                keys,
+                ..scan_reply(listing.next, &listing.damaged, &gaps)
+            }));
         }
         let (page, gaps) = self.engine.scan(from, options).await.map_err(store_status)?;
-        Ok(Response::new(page_to_wire(page, &gaps)))
+        let rows = page.rows.into_iter().map(Into::into).collect();
+        Ok(Response::new(v1::ScanReply { rows, ..scan_reply(page.next, &page.damaged, &gaps) }))
     }
 
     async fn keep_piece(
@@ -432,25 +436,13 @@ fn counts_to_wire(mut counts: Counts) -> v1::CountReply {
     }
 }
 
-fn page_to_wire(page: Page, gaps: &Gaps) -> v1::ScanReply {
-    let rows = page.rows.into_iter().map(Into::into).collect();
+/// The parts of a reply that a page of rows and a page of keys have in common.
+fn scan_reply(next: Option<RowAddress>, damaged: &[DamagedRow], gaps: &Gaps) -> v1::ScanReply {
     v1::ScanReply {
-        rows,
-        next: page.next.map(place_to_wire),
-        keys: None,
-        damaged: damaged_to_wire(&page.damaged),
+        next: next.map(|next| row_id(next).into()),
+        damaged: damaged_to_wire(damaged),
         holes: gaps_to_wire(gaps),
-    }
-}
-
-fn listing_to_wire(listing: &Listing, gaps: &Gaps) -> v1::ScanReply {
-    let keys = Some(keys_to_wire(listing.keys.iter().map(|listed| &listed.key)));
-    v1::ScanReply {
-        rows: Vec::new(),
-        next: listing.next.map(place_to_wire),
-        keys,
-        damaged: damaged_to_wire(&listing.damaged),
-        holes: gaps_to_wire(gaps),
+        ..v1::ScanReply::default()
     }
 }
 
@@ -469,10 +461,6 @@ fn gaps_to_wire(gaps: &Gaps) -> Vec<v1::ScanHoles> {
     gaps.iter()
         .map(|(id, holes)| v1::ScanHoles { partition: id.get().into(), ranges: holes_to_wire(holes) })
         .collect()
-}
-
-fn place_to_wire((partition, hash): RowAddress) -> v1::ScanPosition {
-    RowId { partition, hash }.into()
 }
 
 fn invalid(error: WireError) -> Status {

@@ -73,29 +73,22 @@ pub fn run(
     metrics: Option<PrometheusHandle>,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, Result<(), RunError>> {
-    Box::pin(serve(config, store, metrics, shutdown))
-}
-
-async fn serve(
-    config: Config,
-    store: Arc<dyn Store>,
-    metrics: Option<PrometheusHandle>,
-    shutdown: CancellationToken,
-) -> Result<(), RunError> {
-    loop {
-        let mut worker = tokio::select! {
-            worker = Worker::start(config.clone(), store.clone(), metrics.clone()) => worker?,
-            () = shutdown.cancelled() => return Ok(()),
-        };
-        tokio::select! {
-            ended = &mut worker.server => {
-                worker.end_store().await;
-                return ended.unwrap_or(Err(RunError::Ended)).and(Err(RunError::Ended));
+    Box::pin(async move {
+        loop {
+            let mut worker = tokio::select! {
+                worker = Worker::start(config.clone(), store.clone(), metrics.clone()) => worker?,
+                () = shutdown.cancelled() => return Ok(()),
+            };
+            tokio::select! {
+                ended = &mut worker.server => {
+                    worker.end_store().await;
+                    return ended.unwrap_or(Err(RunError::Ended)).and(Err(RunError::Ended));
+                }
+                () = shutdown.cancelled() => return worker.stop().await,
+                () = worker.engine.replaced.cancelled() => worker.stop().await?,
             }
-            () = shutdown.cancelled() => return worker.stop().await,
-            () = worker.engine.replaced.cancelled() => worker.stop().await?,
         }
-    }
+    })
 }
 
 /// A running worker. End it with [`Worker::stop`]: merely dropping it leaves its tasks running.
@@ -161,29 +154,13 @@ impl Worker {
         info!(worker = %config.id, %local_addr, address, "serving");
         let beats = watch::Sender::new(heartbeat::first_beat(&config, address));
         let tls = config.cluster_tls.clone();
-        let streams = heartbeat::Streams {
-            engine: engine.clone(),
-            tls,
-            secret,
-            beats: beats.clone(),
-            heard: heard.clone(),
-        };
+        let streams = heartbeat::Streams { engine: engine.clone(), tls, secret, beats, heard };
         for frontend in frontends {
             until(&tasks, &stop, streams.clone().beat(frontend));
         }
         let symptoms = Symptoms::new(config.cluster_tls);
-        until(
-            &tasks,
-            &stop,
-            heartbeat::probe(
-                engine.clone(),
-                config.heartbeat_interval,
-                config.disk_reserve_bytes as u64,
-                beats,
-                heard,
-                symptoms,
-            ),
-        );
+        let (interval, reserve_bytes) = (config.heartbeat_interval, config.disk_reserve_bytes as u64);
+        until(&tasks, &stop, heartbeat::probe(streams, interval, reserve_bytes, symptoms));
         stop_on_error.disarm();
         Ok(Self { local_addr, metrics_addr, engine, server, stop_serving, stop, tasks })
     }

@@ -32,39 +32,24 @@ impl Engine {
     }
 }
 
-#[derive(Clone, Copy)]
-enum ReplyLabel {
-    Ok,
-    Refused,
-    Unknown,
-}
+/// The values of the label that says how a request ended.
+const OUTCOMES: [&str; 3] = ["ok", "refused", "unknown"];
 
-impl ReplyLabel {
-    const ALL: [Self; 3] = [Self::Ok, Self::Refused, Self::Unknown];
-
-    const fn label(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Refused => "refused",
-            Self::Unknown => "unknown",
-        }
-    }
-
-    fn of(reply: &ReplicaReply) -> Self {
-        match reply {
-            ReplicaReply::Prepared { .. }
-            | ReplicaReply::Stored
-            | ReplicaReply::Version(_)
-            | ReplicaReply::Promises(_)
-            | ReplicaReply::Synced(_) => Self::Ok,
-            ReplicaReply::Refused(_) | ReplicaReply::Flawed(..) => Self::Refused,
-            ReplicaReply::Unknown => Self::Unknown,
-        }
+/// The position of a reply's label in [`OUTCOMES`].
+fn outcome_of(reply: &ReplicaReply) -> usize {
+    match reply {
+        ReplicaReply::Prepared { .. }
+        | ReplicaReply::Stored
+        | ReplicaReply::Version(_)
+        | ReplicaReply::Promises(_)
+        | ReplicaReply::Synced(_) => 0,
+        ReplicaReply::Refused(_) | ReplicaReply::Flawed(..) => 1,
+        ReplicaReply::Unknown => 2,
     }
 }
 
 pub(super) struct EngineMetrics {
-    /// The counters of answered requests, indexed by [`Op`] and then by [`ReplyLabel`].
+    /// The counters of answered requests, indexed by [`Op`] and then by [`OUTCOMES`].
     requests: [[Counter; 3]; Op::ALL.len()],
     request_seconds: [Histogram; Op::ALL.len()],
     pub(super) writer_waits: Histogram,
@@ -83,9 +68,8 @@ pub(super) struct EngineMetrics {
 impl EngineMetrics {
     pub(super) fn new() -> Self {
         Self {
-            requests: Op::ALL.map(|op| {
-                ReplyLabel::ALL.map(|outcome| all::WORKER_REQUESTS.counter(&[op.label(), outcome.label()]))
-            }),
+            requests: Op::ALL
+                .map(|op| OUTCOMES.map(|outcome| all::WORKER_REQUESTS.counter(&[op.label(), outcome]))),
             request_seconds: Op::ALL.map(|op| all::WORKER_REQUEST_SECONDS.histogram(&[op.label()])),
             writer_waits: all::WAIT_SECONDS.histogram(&["writer"]),
             queued_writes: all::WORKER_QUEUE.gauge(&["commit"]),
@@ -107,7 +91,7 @@ impl EngineMetrics {
         for run in answers.chunk_by(alike) {
             let op = run[0].ticket.op as usize;
             for answer in run {
-                counts[op][ReplyLabel::of(&answer.reply) as usize] += 1;
+                counts[op][outcome_of(&answer.reply)] += 1;
             }
             let micros = now_us.saturating_sub(run[0].ticket.arrived_us);
             self.request_seconds[op].record_many(micros as f64 / 1e6, run.len());

@@ -14,8 +14,6 @@
 //!   undo a later one.
 //! - Once a copy has finished, no further copy is accepted in that epoch.
 
-use std::collections::VecDeque;
-
 use tercet_common::damage::Holes;
 use tercet_common::sync::Mending;
 use tercet_common::{KeyHash, PartitionId, Promise, Refusal, ReplicaReply, SyncReply};
@@ -34,12 +32,9 @@ pub struct ChangeId(u64);
 /// An accepted sync request that writes to one partition, and has not been sent to the store yet.
 #[derive(Debug)]
 pub(super) struct Change {
-    pub(super) ticket: Ticket,
-    pub(super) weight: usize,
-    pub(super) partition: PartitionId,
+    pub(super) end: End,
     /// The change is sent to the store only if this promise still holds.
     pub(super) need: Promise,
-    pub(super) generation: Generation,
     pub(super) mutation: Mutation,
 }
 
@@ -55,27 +50,18 @@ pub(super) struct Changing {
 
 /// The bookkeeping to release when a change ends, whatever its outcome.
 #[derive(Clone, Copy, Debug)]
-struct End {
-    ticket: Ticket,
-    weight: usize,
-    partition: PartitionId,
-    generation: Generation,
-    begins: bool,
+pub(super) struct End {
+    pub(super) ticket: Ticket,
+    pub(super) weight: usize,
+    pub(super) partition: PartitionId,
+    pub(super) generation: Generation,
+    /// Whether the change begins a copy.
+    pub(super) begins: bool,
 }
 
 impl Change {
     pub(super) fn collects(&self) -> bool {
         matches!(self.mutation, Mutation::Collect { .. })
-    }
-
-    fn end(&self) -> End {
-        End {
-            ticket: self.ticket,
-            weight: self.weight,
-            partition: self.partition,
-            generation: self.generation,
-            begins: matches!(self.mutation, Mutation::Begin { .. }),
-        }
     }
 }
 
@@ -95,29 +81,13 @@ impl From<NotSent> for ReplicaReply {
     }
 }
 
-/// Changes that are ready to run. The barrier lets through at most one per partition.
-#[derive(Debug, Default)]
-pub(super) struct ChangeQueue {
-    waiting: VecDeque<Change>,
-}
-
-impl ChangeQueue {
-    pub(super) fn is_ready(&self) -> bool {
-        !self.waiting.is_empty()
-    }
-
-    pub(super) fn push(&mut self, change: Change) {
-        self.waiting.push_back(change);
-    }
-}
-
 impl Replica {
     /// Takes the next change for the driver to write to the store, or returns `None` if none may start. Several changes
     /// may run at once, each on a different partition. Call [`Self::on_change`] when the store's call has ended.
     pub fn next_change(&mut self) -> Option<(ChangeId, PartitionChange)> {
         while self.work().change {
-            let change = self.changes.waiting.pop_front()?;
-            let (id, end) = (change.partition, change.end());
+            let change = self.changes.pop_front()?;
+            let (id, end) = (change.end.partition, change.end);
             match self.prepare_change(change) {
                 Ok((sent, copying)) => {
                     let knows = self.partitions[id.index()].knows(&sent);
@@ -141,14 +111,14 @@ impl Replica {
 
     /// Builds the store's change and the copy's resulting progress, or says why nothing is sent.
     fn prepare_change(&self, change: Change) -> Result<(PartitionChange, Option<Copying>), NotSent> {
-        if let Some(refusal) = self.outdated(change.partition, change.need) {
+        if let Some(refusal) = self.outdated(change.end.partition, change.need) {
             return Err(NotSent::Refused(refusal));
         }
         if self.read_only {
             return Err(NotSent::Refused(Refusal::Unavailable));
         }
-        let partition = &self.partitions[change.partition.index()];
-        let none = PartitionChange::none(change.partition);
+        let partition = &self.partitions[change.end.partition.index()];
+        let none = PartitionChange::none(change.end.partition);
         // A write must never be durable without the promise that it was accepted under.
         let mut sent = PartitionChange { promise: partition.promise, ..none };
         const INVALID: NotSent = NotSent::Refused(Refusal::Invalid);
@@ -280,16 +250,16 @@ impl Replica {
 
     /// Refuses a change that was not sent. The caller must release the requests waiting behind it.
     pub(super) fn refuse_change(&mut self, change: &Change, refusal: Refusal) {
-        self.end_change(change.end(), ReplicaReply::Refused(refusal));
+        self.end_change(change.end, ReplicaReply::Refused(refusal));
     }
 
     pub(super) fn refuse_waiting_changes(&mut self) {
-        let changes = std::mem::take(&mut self.changes.waiting);
+        let changes = std::mem::take(&mut self.changes);
         for change in &changes {
             self.refuse_change(change, Refusal::Unavailable);
         }
         for change in &changes {
-            self.release(change.partition);
+            self.release(change.end.partition);
         }
     }
 }

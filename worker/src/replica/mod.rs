@@ -52,6 +52,8 @@ mod sync_job;
 mod tests;
 mod writes;
 
+use std::collections::VecDeque;
+
 use hashbrown::HashMap;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{
@@ -61,7 +63,7 @@ use tercet_common::{
 
 use self::cache::RowCache;
 pub use self::change::ChangeId;
-use self::change::{ChangeQueue, Changing};
+use self::change::{Change, Changing};
 pub use self::commit::CommitId;
 use self::conflict::Conflicts;
 pub use self::damage::DamageReport;
@@ -71,8 +73,8 @@ use self::partition::Partition;
 pub use self::read::ReadId;
 use self::reads::{LookUp, ReadQueue};
 use self::room::{Cargo, DiskRoom};
+use self::scan::{Scan, Scanning};
 pub use self::scan::{ScanId, ScanJob, ScanResult};
-use self::scan::{ScanQueue, Scanning};
 pub use self::summary::SummaryFold;
 use self::sync_job::{SyncJob, SyncJobs};
 use self::writes::{WriteQueue, Writer};
@@ -291,9 +293,11 @@ pub struct Replica {
     reads: ReadQueue,
     looking_up: HashMap<ReadId, Vec<LookUp>>,
     sync_jobs: SyncJobs,
-    scans: ScanQueue,
+    /// Scans that are ready to run.
+    scans: VecDeque<Scan>,
     scanning: HashMap<ScanId, Scanning>,
-    changes: ChangeQueue,
+    /// Changes that are ready to run. The barrier lets through at most one per partition.
+    changes: VecDeque<Change>,
     changing: HashMap<ChangeId, Changing>,
     changes_ended: u64,
     /// Partitions with a promise that is awaited but not durable yet.
@@ -336,9 +340,9 @@ impl Replica {
             reads: ReadQueue::default(),
             looking_up: HashMap::new(),
             sync_jobs: SyncJobs::default(),
-            scans: ScanQueue::default(),
+            scans: VecDeque::new(),
             scanning: HashMap::new(),
-            changes: ChangeQueue::default(),
+            changes: VecDeque::new(),
             changing: HashMap::new(),
             changes_ended: 0,
             unkept: Vec::new(),
@@ -462,8 +466,8 @@ impl Replica {
             promises: open && self.keeping.is_none() && !self.unkept.is_empty(),
             lease_record: open && self.leases.is_record_due(),
             lease_timer: self.lease_timer().is_some(),
-            scan: open && self.scans.is_ready(),
-            change: open && self.changes.is_ready(),
+            scan: open && !self.scans.is_empty(),
+            change: open && !self.changes.is_empty(),
             conflict: open && self.conflicts.is_waiting(),
             reopen: self.phase == Phase::Lost,
         }

@@ -53,12 +53,8 @@ impl Replica {
         // writes of older epochs must have ended.
         let fenced = mutants::on(Mutant::EpochWithoutFence);
         if fence(epoch) > self.partition(row_id).durable && !fenced {
-            return self.await_promise(
-                ticket,
-                row_id.partition,
-                fence(epoch),
-                Continuation::Read { row_id, wanted },
-            );
+            let then = Continuation::Read { row_id, wanted };
+            return self.await_promise(ticket, row_id.partition, fence(epoch), then);
         }
         self.look_up(ticket, row_id, wanted);
         Ok(())
@@ -171,8 +167,8 @@ impl Replica {
                 self.answer(ticket, ReplicaReply::Prepared { vector, highest });
             }
             Continuation::Read { row_id, wanted } => self.look_up(ticket, row_id, wanted),
-            Continuation::Scan(scan) => self.scans.push(scan),
-            Continuation::Change(change) => self.changes.push(*change),
+            Continuation::Scan(scan) => self.scans.push_back(scan),
+            Continuation::Change(change) => self.changes.push_back(*change),
         }
     }
 
@@ -216,13 +212,12 @@ impl Replica {
             if outcome.is_ok() {
                 let partition = &mut self.partitions[id.index()];
                 partition.durable = partition.durable.max(promise);
-                self.release(id);
             } else {
                 let durable = self.partitions[id.index()].durable;
                 let failed = |w: &mut PromiseWaiter| durable < w.need && w.need <= promise;
                 self.refuse_waiters(id, failed, &Refusal::Unavailable);
-                self.release(id);
             }
+            self.release(id);
         }
     }
 

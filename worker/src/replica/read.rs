@@ -86,15 +86,11 @@ impl Replica {
             // Absent, or flushed: a tombstone at the flush.
             _ => (ReplicaVersion { gc_threshold: partition.gc_threshold, ..at(flush) }, None),
         };
-        Ok(
-            match Flaw::combined(
-                flaw,
-                partition.holes.may_hide(hash, held.ballot) && !mutants::on(Mutant::HoleIgnored),
-            ) {
-                Some(flaw) => ReplicaReply::Flawed(flaw, Box::new(held)),
-                None => ReplicaReply::Version(Box::new(held)),
-            },
-        )
+        let is_in_hole = partition.holes.may_hide(hash, held.ballot) && !mutants::on(Mutant::HoleIgnored);
+        Ok(match Flaw::combined(flaw, is_in_hole) {
+            Some(flaw) => ReplicaReply::Flawed(flaw, Box::new(held)),
+            None => ReplicaReply::Version(Box::new(held)),
+        })
     }
 
     /// The next batch of keys to read, in any order; `None` when no one waits. Call

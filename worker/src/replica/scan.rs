@@ -4,8 +4,6 @@
 //! [`Replica::on_scan`]. The replica records any damage that the scan found, and adds the partition's state to digests
 //! and summaries.
 
-use std::collections::VecDeque;
-
 use tercet_common::damage::Holes;
 use tercet_common::sync::{Changes, Digest, DigestEntry, PartitionState, PeerProgress, Summary};
 use tercet_common::{KeyHash, PartitionId, Refusal, ReplicaReply, Row, SyncReply};
@@ -70,21 +68,6 @@ pub(super) struct Scan {
     pub(super) job: ScanJob,
 }
 
-#[derive(Debug, Default)]
-pub(super) struct ScanQueue {
-    waiting: VecDeque<Scan>,
-}
-
-impl ScanQueue {
-    pub(super) fn push(&mut self, scan: Scan) {
-        self.waiting.push_back(scan);
-    }
-
-    pub(super) fn is_ready(&self) -> bool {
-        !self.waiting.is_empty()
-    }
-}
-
 /// The state needed to answer a running scan.
 #[derive(Debug)]
 pub(super) struct Scanning {
@@ -118,7 +101,7 @@ impl Replica {
         if !self.work().scan {
             return None;
         }
-        let Scan { ticket, weight, job } = self.scans.waiting.pop_front()?;
+        let Scan { ticket, weight, job } = self.scans.pop_front()?;
         let about = match &job {
             ScanJob::Digest { partition, from, .. } => About::Digest(*partition, *from),
             ScanJob::Verify { partition, .. } => About::Verify(*partition),
@@ -233,7 +216,7 @@ impl Replica {
     }
 
     pub(super) fn refuse_waiting_scans(&mut self) {
-        for Scan { ticket, weight, .. } in std::mem::take(&mut self.scans.waiting) {
+        for Scan { ticket, weight, .. } in std::mem::take(&mut self.scans) {
             self.refuse_scan(ticket, weight);
         }
     }

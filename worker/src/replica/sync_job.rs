@@ -11,7 +11,7 @@ use tercet_common::{
     VectorClock,
 };
 
-use super::change::Change;
+use super::change::{Change, End};
 use super::membership::Role;
 use super::partition::Continuation;
 use super::scan::{Scan, ScanJob};
@@ -107,20 +107,14 @@ impl SyncJob {
             }
             SyncRequest::Finish { partition, epoch, copy, gc_threshold, vector, highest } => {
                 check(gc_threshold.epoch <= epoch && highest.epoch <= epoch)?;
-                Task::Change(
-                    partition,
-                    fence(epoch),
-                    Mutation::Finish { copy, gc_threshold, vector, highest },
-                )
+                let mutation = Mutation::Finish { copy, gc_threshold, vector, highest };
+                Task::Change(partition, fence(epoch), mutation)
             }
             SyncRequest::Collect { partition, promise, gc_threshold, tombstones } => {
                 // Collecting a tombstone above the GC threshold would let older puts back in.
                 check(gc_threshold.promise() <= promise && tombstones.iter().all(|t| t.1 <= gc_threshold))?;
-                Task::Change(
-                    partition,
-                    promise,
-                    Mutation::Collect { gc_threshold, tombstones: sorted(tombstones)? },
-                )
+                let mutation = Mutation::Collect { gc_threshold, tombstones: sorted(tombstones)? };
+                Task::Change(partition, promise, mutation)
             }
             SyncRequest::Changes { since, limit } => {
                 Task::Worker(ScanJob::Changes { since, limit: bounded(limit) })
@@ -166,11 +160,11 @@ impl Replica {
             return Err(Refusal::Busy);
         }
         match task {
-            Task::Worker(job) => self.scans.push(Scan { ticket, weight, job }),
+            Task::Worker(job) => self.scans.push_back(Scan { ticket, weight, job }),
             Task::CheckFiles(id) => {
                 let nth = self.replicated().position(|other| other == id).ok_or(Refusal::NotMember)?;
                 let job = ScanJob::CheckFiles(Share { partition: id, nth, of: self.replicated().count() });
-                self.scans.push(Scan { ticket, weight, job });
+                self.scans.push_back(Scan { ticket, weight, job });
             }
             Task::Scan(id, epoch, job) => {
                 let scan = Scan { ticket, weight, job };
@@ -224,7 +218,9 @@ impl Replica {
         partition.changes += 1;
         let behind = partition.barrier.mark();
         let generation = partition.barrier.enter();
-        let change = Change { ticket, weight, partition: id, need, generation, mutation };
+        let begins = matches!(mutation, Mutation::Begin { .. });
+        let change =
+            Change { end: End { ticket, weight, partition: id, generation, begins }, need, mutation };
         self.wait(ticket, id, need, behind, Continuation::Change(Box::new(change)));
         Ok(())
     }

@@ -26,7 +26,7 @@ use self::durable::{Durable, Work};
 use super::{
     CommitBatch, CommitOutcome, Conflict, Counts, Damage, DamagedRow, Filling, Identity, ListOptions, Lister,
     Listing, Loaded, LooseBody, Page, PartitionChange, PartitionRecord, PieceOf, RingRegister, Room,
-    RowAddress, RowId, ScanOptions, Share, Store, StoreError, Stretch, Usage,
+    RowAddress, RowId, ScanOptions, Share, Store, StoreError, StoreFuture, Stretch, Usage,
 };
 
 /// A fault to inject into one commit.
@@ -56,6 +56,7 @@ struct Shared {
     lost: Notify,
 }
 
+#[derive(Default)]
 struct Data {
     /// How many partitions a store is told of when it opens.
     partitions: usize,
@@ -105,21 +106,7 @@ impl MemoryDisk {
     /// second.
     pub fn with_partitions(worker_uuid: impl Into<String>, partitions: usize) -> Self {
         let name = worker_uuid.into();
-        let data = Data {
-            partitions,
-            durable: Durable::new(name.clone()),
-            name,
-            drawn: 0,
-            opened: 0,
-            live: None,
-            last_seq: 0,
-            holding: false,
-            held: BTreeMap::new(),
-            orphans: Vec::new(),
-            faults: VecDeque::new(),
-            full: false,
-            room: None,
-        };
+        let data = Data { partitions, durable: Durable::new(name.clone()), name, ..Data::default() };
         Self(Arc::new(Shared { data: Mutex::new(data), held: Notify::new(), lost: Notify::new() }))
     }
 
@@ -356,6 +343,22 @@ impl MemoryStore {
         work(&mut data)
     }
 
+    /// A call of the store that runs `work` when it is first polled.
+    fn call<'a, T>(
+        &'a self,
+        work: impl FnOnce(&mut Data) -> Result<T, StoreError> + Send + 'a,
+    ) -> StoreFuture<'a, T> {
+        Box::pin(async move { self.with(work) })
+    }
+
+    /// Like [`Self::call`], but fails without running `work` if the disk is full.
+    fn write<'a, T>(
+        &'a self,
+        work: impl FnOnce(&mut Data) -> Result<T, StoreError> + Send + 'a,
+    ) -> StoreFuture<'a, T> {
+        self.call(|data| data.check_space().and_then(|()| work(data)))
+    }
+
     fn begin(&self, work: Work) -> Result<Begun, StoreError> {
         self.with(|data| {
             data.last_seq += 1;
@@ -367,7 +370,7 @@ impl MemoryStore {
             }
             let (answer, outcome) = oneshot::channel();
             data.held.insert(seq, (work, answer));
-            Ok(Begun::ReplicaVersion(outcome))
+            Ok(Begun::Pending(outcome))
         })
     }
 
@@ -375,7 +378,7 @@ impl MemoryStore {
         match begun {
             Err(error) => CommitOutcome::Aborted(error),
             Ok(Begun::Ended(outcome)) => outcome,
-            Ok(Begun::ReplicaVersion(outcome)) => {
+            Ok(Begun::Pending(outcome)) => {
                 let mut unanswered = Unanswered(Some(self));
                 self.disk.0.held.notify_waiters();
                 let outcome = outcome.await.unwrap_or_else(|_| CommitOutcome::Unknown(lost()));
@@ -388,7 +391,7 @@ impl MemoryStore {
 
 enum Begun {
     Ended(CommitOutcome),
-    ReplicaVersion(oneshot::Receiver<CommitOutcome>),
+    Pending(oneshot::Receiver<CommitOutcome>),
 }
 
 /// A guard that loses the store if a commit's future is dropped before its answer, because that commit's outcome is
@@ -404,7 +407,7 @@ impl Drop for Unanswered<'_> {
 }
 
 impl Store for MemoryStore {
-    fn open(&self) -> BoxFuture<'_, Result<Loaded, StoreError>> {
+    fn open(&self) -> StoreFuture<'_, Loaded> {
         Box::pin(async {
             self.leave();
             let mut data = self.disk.0.data.lock();
@@ -459,60 +462,50 @@ impl Store for MemoryStore {
         })
     }
 
-    fn read(&self, keys: Vec<(PartitionId, KeyHash)>) -> BoxFuture<'_, Result<Vec<Option<Row>>, StoreError>> {
-        Box::pin(async move { self.with(|data| data.durable.read(&keys)) })
+    fn read(&self, keys: Vec<(PartitionId, KeyHash)>) -> StoreFuture<'_, Vec<Option<Row>>> {
+        self.call(move |data| data.durable.read(&keys))
     }
 
-    fn scan(&self, from: RowId, options: ScanOptions) -> BoxFuture<'_, Result<Page, StoreError>> {
-        Box::pin(async move {
-            self.with(|data| {
-                let mut page = Filling::new(options);
-                let start = Bound::Included((from.partition, from.hash));
-                for (place, row) in data.durable.rows.range((start, Bound::Unbounded)) {
-                    if place.0 > options.last_partition {
-                        break;
-                    }
-                    if let Some(damage) = data
-                        .durable
-                        .damage(*place)
-                        .filter(|damage| options.with_data || *damage == Damage::Header)
-                    {
-                        page.page.damaged.push(DamagedRow::new(*place, damage, Some(row.key.clone())));
-                        continue;
-                    }
-                    let wanted = options.wants(row) && !data.durable.flushed(row);
-                    if wanted && !page.push(*place, row.weight(), options.shown(row)) {
-                        break;
-                    }
+    fn scan(&self, from: RowId, options: ScanOptions) -> StoreFuture<'_, Page> {
+        self.call(move |data| {
+            let mut page = Filling::new(options);
+            let start = Bound::Included((from.partition, from.hash));
+            for (place, row) in data.durable.rows.range((start, Bound::Unbounded)) {
+                if place.0 > options.last_partition {
+                    break;
                 }
-                Ok(page.page)
-            })
+                let is_noticed = |damage: &Damage| options.with_data || *damage == Damage::Header;
+                if let Some(damage) = data.durable.damage(*place).filter(is_noticed) {
+                    page.page.damaged.push(DamagedRow::new(*place, damage, Some(row.key.clone())));
+                    continue;
+                }
+                let wanted = options.wants(row) && !data.durable.flushed(row);
+                if wanted && !page.push(*place, row.weight(), options.shown(row)) {
+                    break;
+                }
+            }
+            Ok(page.page)
         })
     }
 
-    fn list(&self, from: RowId, options: ListOptions) -> BoxFuture<'_, Result<Listing, StoreError>> {
-        Box::pin(async move {
-            self.with(|data| {
-                let last = options.last_partition;
-                let mut lister = Lister::new(options);
-                let start = Bound::Included((from.partition, from.hash));
-                let rows = data.durable.rows.range((start, Bound::Unbounded));
-                for (place, row) in rows.take_while(|(place, _)| place.0 <= last) {
-                    if data.durable.has_damaged_header(*place) {
-                        lister.listing.damaged.push(DamagedRow::new(
-                            *place,
-                            Damage::Header,
-                            Some(row.key.clone()),
-                        ));
-                        continue;
-                    }
-                    let listed = lister.options.listed(*place, row).filter(|_| !data.durable.flushed(row));
-                    if listed.is_some_and(|listed| !lister.push(listed)) {
-                        break;
-                    }
+    fn list(&self, from: RowId, options: ListOptions) -> StoreFuture<'_, Listing> {
+        self.call(move |data| {
+            let last = options.last_partition;
+            let mut lister = Lister::new(options);
+            let start = Bound::Included((from.partition, from.hash));
+            let rows = data.durable.rows.range((start, Bound::Unbounded));
+            for (place, row) in rows.take_while(|(place, _)| place.0 <= last) {
+                if data.durable.has_damaged_header(*place) {
+                    let damaged = DamagedRow::new(*place, Damage::Header, Some(row.key.clone()));
+                    lister.listing.damaged.push(damaged);
+                    continue;
                 }
-                Ok(lister.listing)
-            })
+                let listed = lister.options.listed(*place, row).filter(|_| !data.durable.flushed(row));
+                if listed.is_some_and(|listed| !lister.push(listed)) {
+                    break;
+                }
+            }
+            Ok(lister.listing)
         })
     }
 
@@ -521,64 +514,50 @@ impl Store for MemoryStore {
         partitions: Vec<PartitionId>,
         except: BTreeSet<RowId>,
         now: UnixMillis,
-    ) -> BoxFuture<'_, Result<Counts, StoreError>> {
-        Box::pin(async move {
-            self.with(|data| {
-                let wanted = |row: &&Row| {
-                    partitions.contains(&row.key.partition())
-                        && !except.contains(&RowId::of(&row.key))
-                        && Databases::CLIENTS.has(row.key.database())
-                        && row.content.is_live(now)
-                        && !data.durable.flushed(row)
-                };
-                let mut counts = Counts::new();
-                for row in data.durable.rows.values().filter(wanted) {
-                    let count = counts.entry(row.key.database()).or_default();
-                    count.live += 1;
-                    count.bytes += super::size::size(row);
-                    count.expiring += u64::from(row.content.expires_at().is_some());
-                }
-                Ok(counts)
-            })
+    ) -> StoreFuture<'_, Counts> {
+        self.call(move |data| {
+            let wanted = |row: &&Row| {
+                partitions.contains(&row.key.partition())
+                    && !except.contains(&RowId::of(&row.key))
+                    && Databases::CLIENTS.has(row.key.database())
+                    && row.content.is_live(now)
+                    && !data.durable.flushed(row)
+            };
+            let mut counts = Counts::new();
+            for row in data.durable.rows.values().filter(wanted) {
+                let count = counts.entry(row.key.database()).or_default();
+                count.live += 1;
+                count.bytes += super::size::size(row);
+                count.expiring += u64::from(row.content.expires_at().is_some());
+            }
+            Ok(counts)
         })
     }
 
-    fn digest(
-        &self,
-        partition: PartitionId,
-        from: KeyHash,
-        limit: usize,
-    ) -> BoxFuture<'_, Result<Stretch, StoreError>> {
-        Box::pin(async move { self.with(|data| Ok(data.durable.digest(partition, from, limit))) })
+    fn digest(&self, partition: PartitionId, from: KeyHash, limit: usize) -> StoreFuture<'_, Stretch> {
+        self.call(move |data| Ok(data.durable.digest(partition, from, limit)))
     }
 
-    fn look(
-        &self,
-        partition: PartitionId,
-        hashes: Vec<KeyHash>,
-    ) -> BoxFuture<'_, Result<Vec<DigestEntry>, StoreError>> {
-        Box::pin(async move { self.with(|data| Ok(data.durable.look(partition, &hashes))) })
+    fn look(&self, partition: PartitionId, hashes: Vec<KeyHash>) -> StoreFuture<'_, Vec<DigestEntry>> {
+        self.call(move |data| Ok(data.durable.look(partition, &hashes)))
     }
 
-    fn changes(&self, since: u64, limit: usize) -> BoxFuture<'_, Result<Changes, StoreError>> {
-        Box::pin(async move { self.with(|data| Ok(data.durable.changes(since, data.settled_seq(), limit))) })
+    fn changes(&self, since: u64, limit: usize) -> StoreFuture<'_, Changes> {
+        self.call(move |data| Ok(data.durable.changes(since, data.settled_seq(), limit)))
     }
 
-    fn remember(&self, memory: PeerProgress) -> BoxFuture<'_, Result<(), StoreError>> {
-        Box::pin(async move {
-            self.with(|data| {
-                data.check_space()?;
-                data.durable.remember(memory);
-                Ok(())
-            })
+    fn remember(&self, memory: PeerProgress) -> StoreFuture<'_, ()> {
+        self.write(move |data| {
+            data.durable.remember(memory);
+            Ok(())
         })
     }
 
-    fn recall(&self) -> BoxFuture<'_, Result<PeerProgress, StoreError>> {
-        Box::pin(async { self.with(|data| Ok(data.durable.recall())) })
+    fn recall(&self) -> StoreFuture<'_, PeerProgress> {
+        self.call(|data| Ok(data.durable.recall()))
     }
 
-    fn keep_register(&self, register: RingRegister) -> BoxFuture<'_, Result<(), StoreError>> {
+    fn keep_register(&self, register: RingRegister) -> StoreFuture<'_, ()> {
         Box::pin(async move {
             let ballot = |term: Term| Promise { epoch: Epoch(0), term }.ballot(0);
             storable([ballot(register.promised), ballot(register.accepted)])?;
@@ -591,97 +570,69 @@ impl Store for MemoryStore {
         })
     }
 
-    fn keep_lease(&self, length: Duration) -> BoxFuture<'_, Result<(), StoreError>> {
-        Box::pin(async move {
-            self.with(|data| {
-                data.check_space()?;
-                data.note();
-                data.durable.lease = length;
-                Ok(())
-            })
+    fn keep_lease(&self, length: Duration) -> StoreFuture<'_, ()> {
+        self.write(move |data| {
+            data.note();
+            data.durable.lease = length;
+            Ok(())
         })
     }
 
-    fn renew_identity(&self) -> BoxFuture<'_, Result<String, StoreError>> {
-        Box::pin(async {
-            self.with(|data| {
-                data.check_space()?;
-                data.durable.worker_uuid = data.draw_uuid();
-                Ok(data.durable.worker_uuid.clone())
-            })
+    fn renew_identity(&self) -> StoreFuture<'_, String> {
+        self.write(|data| {
+            data.durable.worker_uuid = data.draw_uuid();
+            Ok(data.durable.worker_uuid.clone())
         })
     }
 
-    fn drop_leftovers(
-        &self,
-        partitions: Vec<PartitionId>,
-        limit: usize,
-    ) -> BoxFuture<'_, Result<u64, StoreError>> {
-        Box::pin(async move {
-            self.with(|data| {
-                data.check_space()?;
-                Ok(data.durable.drop_leftovers(&partitions, limit))
-            })
+    fn drop_leftovers(&self, partitions: Vec<PartitionId>, limit: usize) -> StoreFuture<'_, u64> {
+        self.write(move |data| Ok(data.durable.drop_leftovers(&partitions, limit)))
+    }
+
+    fn keep_piece(&self, at: PieceOf, piece: Piece) -> StoreFuture<'_, ()> {
+        self.write(move |data| {
+            data.durable.keep_piece(at, piece);
+            Ok(())
         })
     }
 
-    fn keep_piece(&self, at: PieceOf, piece: Piece) -> BoxFuture<'_, Result<(), StoreError>> {
-        Box::pin(async move {
-            self.with(|data| {
-                data.check_space()?;
-                data.durable.keep_piece(at, piece);
-                Ok(())
-            })
-        })
-    }
-
-    fn read_piece(&self, at: PieceOf) -> BoxFuture<'_, Result<Option<Piece>, StoreError>> {
-        Box::pin(async move { self.with(|data| Ok(data.durable.read_piece(at))) })
+    fn read_piece(&self, at: PieceOf) -> StoreFuture<'_, Option<Piece>> {
+        self.call(move |data| Ok(data.durable.read_piece(at)))
     }
 
     /// Finds nothing, because damage to a memory disk's own records loses the store at once.
-    fn check_files(&self, _: Share) -> BoxFuture<'_, Result<(), StoreError>> {
-        Box::pin(async { self.with(|_| Ok(())) })
+    fn check_files(&self, _: Share) -> StoreFuture<'_, ()> {
+        self.call(|_| Ok(()))
     }
 
-    fn find_body(&self, place: RowAddress, body: Body) -> BoxFuture<'_, Result<Option<Body>, StoreError>> {
-        Box::pin(async move { self.with(|data| Ok(data.durable.find_body(place, body))) })
+    fn find_body(&self, place: RowAddress, body: Body) -> StoreFuture<'_, Option<Body>> {
+        self.call(move |data| Ok(data.durable.find_body(place, body)))
     }
 
-    fn loose_bodies(&self) -> BoxFuture<'_, Result<Vec<LooseBody>, StoreError>> {
-        Box::pin(async move { self.with(|data| Ok(data.durable.loose_bodies())) })
+    fn loose_bodies(&self) -> StoreFuture<'_, Vec<LooseBody>> {
+        self.call(move |data| Ok(data.durable.loose_bodies()))
     }
 
-    fn drop_bodies(&self, bodies: Vec<LooseBody>) -> BoxFuture<'_, Result<(), StoreError>> {
-        Box::pin(async move {
-            self.with(|data| {
-                bodies.into_iter().for_each(|body| data.durable.drop_body(body));
-                Ok(())
-            })
+    fn drop_bodies(&self, bodies: Vec<LooseBody>) -> StoreFuture<'_, ()> {
+        self.call(move |data| {
+            bodies.into_iter().for_each(|body| data.durable.drop_body(body));
+            Ok(())
         })
     }
 
-    fn keep_conflict(&self, conflict: Conflict) -> BoxFuture<'_, Result<bool, StoreError>> {
-        Box::pin(async move {
-            self.with(|data| {
-                data.check_space()?;
-                Ok(data.durable.keep_conflict(conflict))
-            })
-        })
+    fn keep_conflict(&self, conflict: Conflict) -> StoreFuture<'_, bool> {
+        self.write(move |data| Ok(data.durable.keep_conflict(conflict)))
     }
 
-    fn probe_commit(&self) -> BoxFuture<'_, Result<(), StoreError>> {
-        Box::pin(async { self.with(|data| data.check_space()) })
+    fn probe_commit(&self) -> StoreFuture<'_, ()> {
+        self.call(|data| data.check_space())
     }
 
-    fn keep_promises(&self, promises: Vec<(PartitionId, Promise)>) -> BoxFuture<'_, Result<(), StoreError>> {
-        Box::pin(async move {
-            self.with(|data| {
-                data.check_space()?;
-                data.note();
-                promises.into_iter().for_each(|(partition, promise)| data.durable.raise(partition, promise));
-                Ok(())
-            })
+    fn keep_promises(&self, promises: Vec<(PartitionId, Promise)>) -> StoreFuture<'_, ()> {
+        self.write(move |data| {
+            data.note();
+            promises.into_iter().for_each(|(partition, promise)| data.durable.raise(partition, promise));
+            Ok(())
         })
     }
 

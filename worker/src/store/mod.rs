@@ -599,12 +599,15 @@ impl StoreError {
     }
 }
 
+/// The outcome of a call of a [`Store`], once the call has ended.
+pub type StoreFuture<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
+
 /// A worker's database. All calls may run concurrently, except [`Store::open`], which runs alone.
 pub trait Store: Send + Sync + 'static {
     /// Makes the store usable, at start and after it was lost: connects, checks settings and
     /// schema, becomes the only writer, ends this database's other backends and waits until they
     /// are gone, so that no orphaned commit lands later, and loads what the worker keeps in memory.
-    fn open(&self) -> BoxFuture<'_, Result<Loaded, StoreError>>;
+    fn open(&self) -> StoreFuture<'_, Loaded>;
     /// Commits a batch as one durable transaction with one journal row. Several may be under way; they may end in
     /// any order. Every other call sees what is committed, wherever the store keeps it.
     ///
@@ -613,11 +616,11 @@ pub trait Store: Send + Sync + 'static {
     fn commit(&self, batch: CommitBatch) -> BoxFuture<'_, CommitOutcome>;
     /// Reads the committed rows of these keys, in order. Those below their partition's flush may still be there, or
     /// not. Where the values are large, the answer may end early, after at least one key: ask for the rest again.
-    fn read(&self, keys: Vec<(PartitionId, KeyHash)>) -> BoxFuture<'_, Result<Vec<Option<Row>>, StoreError>>;
+    fn read(&self, keys: Vec<(PartitionId, KeyHash)>) -> StoreFuture<'_, Vec<Option<Row>>>;
     /// Reads one page of rows at or after `from`, in the order of partition and key hash.
-    fn scan(&self, from: RowId, options: ScanOptions) -> BoxFuture<'_, Result<Page, StoreError>>;
+    fn scan(&self, from: RowId, options: ScanOptions) -> StoreFuture<'_, Page>;
     /// Lists the live keys at or after `from`. Where many other keys were deleted, the listing may be short.
-    fn list(&self, from: RowId, options: ListOptions) -> BoxFuture<'_, Result<Listing, StoreError>>;
+    fn list(&self, from: RowId, options: ListOptions) -> StoreFuture<'_, Listing>;
     /// Counts the keys of these partitions that are live at `now`, for each database, leaving out the rows in
     /// `except`.
     fn count(
@@ -625,14 +628,10 @@ pub trait Store: Send + Sync + 'static {
         partitions: Vec<PartitionId>,
         except: BTreeSet<RowId>,
         now: UnixMillis,
-    ) -> BoxFuture<'_, Result<Counts, StoreError>>;
+    ) -> StoreFuture<'_, Counts>;
     /// Estimates the live keys of these partitions. Unlike [`Store::count`], it is quick at any load, and
     /// approximate after recent writes.
-    fn estimate_count(
-        &self,
-        partitions: Vec<PartitionId>,
-        now: UnixMillis,
-    ) -> BoxFuture<'_, Result<Counts, StoreError>> {
+    fn estimate_count(&self, partitions: Vec<PartitionId>, now: UnixMillis) -> StoreFuture<'_, Counts> {
         self.count(partitions, BTreeSet::new(), now)
     }
     /// Applies a repair of one partition as one durable transaction, beside the group commits of [`Store::commit`].
@@ -643,72 +642,59 @@ pub trait Store: Send + Sync + 'static {
     fn change(&self, change: PartitionChange) -> BoxFuture<'_, CommitOutcome>;
     /// The ballots of up to `limit` rows of a partition from the hash `from` on, tombstones too.
     /// Reads no values.
-    fn digest(
-        &self,
-        partition: PartitionId,
-        from: KeyHash,
-        limit: usize,
-    ) -> BoxFuture<'_, Result<Stretch, StoreError>>;
+    fn digest(&self, partition: PartitionId, from: KeyHash, limit: usize) -> StoreFuture<'_, Stretch>;
     /// Returns the ballots of the rows with these hashes, sorted by hash and each once. Rows that are absent or
     /// below the flush ballot are left out.
-    fn look(
-        &self,
-        partition: PartitionId,
-        hashes: Vec<KeyHash>,
-    ) -> BoxFuture<'_, Result<Vec<DigestEntry>, StoreError>>;
+    fn look(&self, partition: PartitionId, hashes: Vec<KeyHash>) -> StoreFuture<'_, Vec<DigestEntry>>;
     /// The keys written after seq `since`, up to the first commit still in flight. Returns at most
     /// `limit` entries, unless the first commit alone has more: commits are never split. `upto` is
     /// `since` or a durable seq, so it stays valid after a crash. `more` says that the limit was
     /// reached.
-    fn changes(&self, since: u64, limit: usize) -> BoxFuture<'_, Result<Changes, StoreError>>;
+    fn changes(&self, since: u64, limit: usize) -> StoreFuture<'_, Changes>;
     /// Stores peer progress. Its numbers never decrease, but a high-water mark with a new uuid
     /// replaces that worker's old one.
-    fn remember(&self, memory: PeerProgress) -> BoxFuture<'_, Result<(), StoreError>>;
+    fn remember(&self, memory: PeerProgress) -> StoreFuture<'_, ()>;
     /// Reads the stored peer progress, with positions sorted by peer and high-water marks by worker.
-    fn recall(&self) -> BoxFuture<'_, Result<PeerProgress, StoreError>>;
+    fn recall(&self) -> StoreFuture<'_, PeerProgress>;
     /// Overwrites the stored ring register. After an error the new one may be durable or not.
-    fn keep_register(&self, register: RingRegister) -> BoxFuture<'_, Result<(), StoreError>>;
+    fn keep_register(&self, register: RingRegister) -> StoreFuture<'_, ()>;
     /// Overwrites the longest time that a read lease may have to run, with a journal row. After an error
     /// the new one may be durable or not.
-    fn keep_lease(&self, length: Duration) -> BoxFuture<'_, Result<(), StoreError>>;
+    fn keep_lease(&self, length: Duration) -> StoreFuture<'_, ()>;
     /// Stores and returns a new `worker_uuid`. If an error loses the store, the next
     /// [`Store::open`] shows whether the uuid changed. After any other error it has not.
-    fn renew_identity(&self) -> BoxFuture<'_, Result<String, StoreError>>;
+    fn renew_identity(&self) -> StoreFuture<'_, String>;
     /// Deletes up to `limit` rows of former partitions, in small transactions without journal rows.
     /// Returns how many; 0 means that none are left. The caller must prevent concurrent writes to
     /// these partitions.
-    fn drop_leftovers(
-        &self,
-        partitions: Vec<PartitionId>,
-        limit: usize,
-    ) -> BoxFuture<'_, Result<u64, StoreError>>;
+    fn drop_leftovers(&self, partitions: Vec<PartitionId>, limit: usize) -> StoreFuture<'_, u64>;
     /// Durably stores a piece of a body. Only one with a checksum replaces a stored one.
     /// [`Store::drop_bodies`] may delete it until a row refers to the body.
-    fn keep_piece(&self, at: PieceOf, piece: Piece) -> BoxFuture<'_, Result<(), StoreError>>;
+    fn keep_piece(&self, at: PieceOf, piece: Piece) -> StoreFuture<'_, ()>;
     /// Reads a piece without checking it, or `None` if it is absent. An inline value can be read as the body
     /// named after its ballot.
-    fn read_piece(&self, at: PieceOf) -> BoxFuture<'_, Result<Option<Piece>, StoreError>>;
+    fn read_piece(&self, at: PieceOf) -> StoreFuture<'_, Option<Piece>>;
 
     /// Rereads a share of the database's files, and checks the worker's own records in it. Corrects the
     /// partition's key counters.
-    fn check_files(&self, share: Share) -> BoxFuture<'_, Result<(), StoreError>>;
+    fn check_files(&self, share: Share) -> StoreFuture<'_, ()>;
     /// Looks for a file of the key at `place` that holds the whole of `body`. Returns the body as stored in that
     /// file, which a row may then name, or `None` if there is none.
-    fn find_body(&self, place: RowAddress, body: Body) -> BoxFuture<'_, Result<Option<Body>, StoreError>>;
+    fn find_body(&self, place: RowAddress, body: Body) -> StoreFuture<'_, Option<Body>>;
     /// Lists the body files that their keys' rows do not refer to, in the order of their places.
     /// It may wait for steps of the store's [scheduler](Store::scheduler). Cancel-safe.
-    fn loose_bodies(&self) -> BoxFuture<'_, Result<Vec<LooseBody>, StoreError>>;
+    fn loose_bodies(&self) -> StoreFuture<'_, Vec<LooseBody>>;
     /// Deletes those of these body files that neither their key's row nor a holder refers to. The caller must make
     /// sure that no such row is committed meanwhile.
-    fn drop_bodies(&self, bodies: Vec<LooseBody>) -> BoxFuture<'_, Result<(), StoreError>>;
+    fn drop_bodies(&self, bodies: Vec<LooseBody>) -> StoreFuture<'_, ()>;
     /// Saves both versions for inspection; the protocol never reads them. Returns `false` if they
     /// are already saved or the limit is reached.
-    fn keep_conflict(&self, conflict: Conflict) -> BoxFuture<'_, Result<bool, StoreError>>;
+    fn keep_conflict(&self, conflict: Conflict) -> StoreFuture<'_, bool>;
     /// Runs a test commit: a real commit on a reserved connection.
-    fn probe_commit(&self) -> BoxFuture<'_, Result<(), StoreError>>;
+    fn probe_commit(&self) -> StoreFuture<'_, ()>;
     /// Persists promises on the reserved connection, past the queue of group commits, with a
     /// journal row that names no key. After an error they may be durable or not.
-    fn keep_promises(&self, promises: Vec<(PartitionId, Promise)>) -> BoxFuture<'_, Result<(), StoreError>>;
+    fn keep_promises(&self, promises: Vec<(PartitionId, Promise)>) -> StoreFuture<'_, ()>;
     /// Returns when the store is lost, even if idle, or at once if it is not open. Cancel-safe.
     fn lost(&self) -> BoxFuture<'_, ()>;
     /// Returns the scheduler of the store's background work, if it has any. The rest of the worker shares it.

@@ -26,7 +26,7 @@ struct JournalRow {
 }
 
 /// The state that outlives a store. Partitions, like rows, are there once something was written to them.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct Durable {
     pub(super) worker_uuid: String,
     pub(super) boot_generation: u64,
@@ -54,24 +54,7 @@ pub(super) struct Durable {
 
 impl Durable {
     pub(super) fn new(worker_uuid: String) -> Self {
-        Self {
-            worker_uuid,
-            boot_generation: 0,
-            register: RingRegister::default(),
-            lease: Duration::ZERO,
-            journal_seq: 0,
-            rows: BTreeMap::new(),
-            partitions: BTreeMap::new(),
-            journal: BTreeMap::new(),
-            pruned_seq: 0,
-            positions: BTreeMap::new(),
-            witnesses: BTreeMap::new(),
-            conflicts: Vec::new(),
-            pieces: BTreeMap::new(),
-            originals: BTreeMap::new(),
-            lost: BTreeMap::new(),
-            has_damaged_promises: false,
-        }
+        Self { worker_uuid, ..Self::default() }
     }
 
     pub(super) fn keep_piece(&mut self, PieceOf { place, body, nth }: PieceOf, piece: Piece) {
@@ -129,10 +112,7 @@ impl Durable {
     }
 
     pub(super) fn partition_records(&self, first: usize) -> Vec<PartitionRecord> {
-        PartitionId::all()
-            .take(first)
-            .map(|partition| self.partitions.get(&partition).cloned().unwrap_or_default())
-            .collect()
+        PartitionId::all().take(first).map(|partition| self.partition(partition)).collect()
     }
 
     pub(super) fn flushed(&self, row: &Row) -> bool {

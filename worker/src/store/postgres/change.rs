@@ -25,7 +25,7 @@ use super::columns::{
     Ballots, HEADER_CHECKSUM, HashColumn, PLACEHOLDER, RowColumns, ballot_numbers, checksum_column,
     has_damaged_header, signed, smallint,
 };
-use super::commit::{COMMIT_ROWS, Part, execute, outcomes, prepared, together, upsert_rows};
+use super::commit::{COMMIT_ROWS, Part, execute, outcomes, prepared, together, unknown, upsert_rows};
 use super::connect::within;
 use super::error::{is_clean_abort, statement_error};
 use super::flight::InFlight;
@@ -194,9 +194,7 @@ async fn run(
         Ok(Err(error)) => statement_error(&error),
         Err(_) => StoreError::Timeout(format!("no answer to a commit within {:?}", session.timeout)),
     };
-    let error = flight.unknown(error);
-    drop(Object::take(client));
-    Ok(CommitOutcome::Unknown(error))
+    Ok(unknown(client, flight, error))
 }
 
 /// Sets checksums and closes holes. Both are right whenever they take effect, so they need no journal row.
@@ -209,19 +207,13 @@ async fn mend(session: &Session, change: &PartitionChange) -> Result<(), StoreEr
             change.checksums.iter().map(|(hash, _, sum)| (HashColumn(hash.0), checksum_column(*sum))).unzip();
         let Ballots { epoch, n, incarnation, seq } = &ballots;
         let (client, statement) = prepared(session, &SET_CHECKSUMS).await?;
-        within(
-            session.timeout,
-            client.execute(&statement, &[&partition, &hashes, epoch, n, incarnation, seq, &checksums]),
-        )
-        .await?;
+        let params: [&(dyn ToSql + Sync); 7] = [&partition, &hashes, epoch, n, incarnation, seq, &checksums];
+        within(session.timeout, client.execute(&statement, &params)).await?;
     }
     if change.closes_holes {
+        const CLOSE_HOLES: &str = "DELETE FROM tercet.hole WHERE partition = $1";
         let client = session.writers.get().await?;
-        within(
-            session.timeout,
-            client.execute("DELETE FROM tercet.hole WHERE partition = $1", &[&partition]),
-        )
-        .await?;
+        within(session.timeout, client.execute(CLOSE_HOLES, &[&partition])).await?;
     }
     Ok(())
 }

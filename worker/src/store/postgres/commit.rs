@@ -393,7 +393,7 @@ pub(super) async fn execute_or_reopen(
 
 /// Reports that a commit's outcome is unknown, which loses the store. The connection is discarded, since the statement
 /// may still be running on it.
-fn unknown(client: Client, flight: InFlight<'_>, error: StoreError) -> CommitOutcome {
+pub(super) fn unknown(client: Client, flight: InFlight<'_>, error: StoreError) -> CommitOutcome {
     let error = flight.unknown(error);
     drop(Object::take(client));
     CommitOutcome::Unknown(error)

@@ -98,7 +98,7 @@ use super::memtable::Memtable;
 use super::{
     CommitBatch, CommitOutcome, Conflict, Counts, ListOptions, Listing, Loaded, LooseBody, Page,
     PartitionChange, PieceOf, RingRegister, RowAddress, RowId, ScanOptions, Share, Store, StoreError,
-    Stretch, Usage,
+    StoreFuture, Stretch, Usage,
 };
 use crate::Config;
 
@@ -258,10 +258,7 @@ impl PostgresStore {
         }
     }
 
-    fn call<'a, T, Call>(
-        &'a self,
-        call: impl FnOnce(Arc<Session>) -> Call + Send + 'a,
-    ) -> BoxFuture<'a, Result<T, StoreError>>
+    fn call<'a, T, Call>(&'a self, call: impl FnOnce(Arc<Session>) -> Call + Send + 'a) -> StoreFuture<'a, T>
     where
         Call: Future<Output = Result<T, StoreError>> + Send,
     {
@@ -470,7 +467,7 @@ impl Session {
 }
 
 impl Store for PostgresStore {
-    fn open(&self) -> BoxFuture<'_, Result<Loaded, StoreError>> {
+    fn open(&self) -> StoreFuture<'_, Loaded> {
         Box::pin(async {
             // First our own old connections, so that they do not stand in the way.
             let former = self.opened.write().take();
@@ -507,15 +504,15 @@ impl Store for PostgresStore {
         })
     }
 
-    fn read(&self, keys: Vec<(PartitionId, KeyHash)>) -> BoxFuture<'_, Result<Vec<Option<Row>>, StoreError>> {
+    fn read(&self, keys: Vec<(PartitionId, KeyHash)>) -> StoreFuture<'_, Vec<Option<Row>>> {
         self.call(move |session| async move { read::read(&session, &keys).await })
     }
 
-    fn scan(&self, from: RowId, options: ScanOptions) -> BoxFuture<'_, Result<Page, StoreError>> {
+    fn scan(&self, from: RowId, options: ScanOptions) -> StoreFuture<'_, Page> {
         self.call(move |session| async move { read::scan(&session, from, options).await })
     }
 
-    fn list(&self, from: RowId, options: ListOptions) -> BoxFuture<'_, Result<Listing, StoreError>> {
+    fn list(&self, from: RowId, options: ListOptions) -> StoreFuture<'_, Listing> {
         self.call(move |session| async move { list::list(&session, from, options).await })
     }
 
@@ -524,15 +521,11 @@ impl Store for PostgresStore {
         partitions: Vec<PartitionId>,
         except: BTreeSet<RowId>,
         now: UnixMillis,
-    ) -> BoxFuture<'_, Result<Counts, StoreError>> {
+    ) -> StoreFuture<'_, Counts> {
         self.call(move |session| async move { count::count(&session, &partitions, &except, now).await })
     }
 
-    fn estimate_count(
-        &self,
-        partitions: Vec<PartitionId>,
-        now: UnixMillis,
-    ) -> BoxFuture<'_, Result<Counts, StoreError>> {
+    fn estimate_count(&self, partitions: Vec<PartitionId>, now: UnixMillis) -> StoreFuture<'_, Counts> {
         self.call(move |session| async move { count::estimate(&session, &partitions, now).await })
     }
 
@@ -545,64 +538,51 @@ impl Store for PostgresStore {
         })
     }
 
-    fn digest(
-        &self,
-        partition: PartitionId,
-        from: KeyHash,
-        limit: usize,
-    ) -> BoxFuture<'_, Result<Stretch, StoreError>> {
+    fn digest(&self, partition: PartitionId, from: KeyHash, limit: usize) -> StoreFuture<'_, Stretch> {
         self.call(move |session| async move { digest::digest(&session, partition, from, limit).await })
     }
 
-    fn look(
-        &self,
-        partition: PartitionId,
-        hashes: Vec<KeyHash>,
-    ) -> BoxFuture<'_, Result<Vec<DigestEntry>, StoreError>> {
+    fn look(&self, partition: PartitionId, hashes: Vec<KeyHash>) -> StoreFuture<'_, Vec<DigestEntry>> {
         self.call(move |session| async move { digest::look(&session, partition, &hashes).await })
     }
 
-    fn changes(&self, since: u64, limit: usize) -> BoxFuture<'_, Result<Changes, StoreError>> {
+    fn changes(&self, since: u64, limit: usize) -> StoreFuture<'_, Changes> {
         self.call(move |session| async move { journal::changes(&session, since, limit).await })
     }
 
-    fn remember(&self, memory: PeerProgress) -> BoxFuture<'_, Result<(), StoreError>> {
+    fn remember(&self, memory: PeerProgress) -> StoreFuture<'_, ()> {
         self.call(move |session| async move { peer_progress::remember(&session, &memory).await })
     }
 
-    fn recall(&self) -> BoxFuture<'_, Result<PeerProgress, StoreError>> {
+    fn recall(&self) -> StoreFuture<'_, PeerProgress> {
         self.call(move |session| async move { peer_progress::recall(&session).await })
     }
 
-    fn keep_register(&self, register: RingRegister) -> BoxFuture<'_, Result<(), StoreError>> {
+    fn keep_register(&self, register: RingRegister) -> StoreFuture<'_, ()> {
         self.call(move |session| async move { control::keep_register(&session, &register).await })
     }
 
-    fn keep_lease(&self, length: Duration) -> BoxFuture<'_, Result<(), StoreError>> {
+    fn keep_lease(&self, length: Duration) -> StoreFuture<'_, ()> {
         self.call(move |session| async move { control::keep_lease(&session, length).await })
     }
 
-    fn renew_identity(&self) -> BoxFuture<'_, Result<String, StoreError>> {
+    fn renew_identity(&self) -> StoreFuture<'_, String> {
         self.call(move |session| async move { control::renew_identity(&session).await })
     }
 
-    fn drop_leftovers(
-        &self,
-        partitions: Vec<PartitionId>,
-        limit: usize,
-    ) -> BoxFuture<'_, Result<u64, StoreError>> {
+    fn drop_leftovers(&self, partitions: Vec<PartitionId>, limit: usize) -> StoreFuture<'_, u64> {
         self.call(move |session| async move { leftovers::drop_leftovers(&session, &partitions, limit).await })
     }
 
-    fn keep_piece(&self, at: PieceOf, piece: Piece) -> BoxFuture<'_, Result<(), StoreError>> {
+    fn keep_piece(&self, at: PieceOf, piece: Piece) -> StoreFuture<'_, ()> {
         self.call(move |session| async move { pieces::keep(session, at, piece).await })
     }
 
-    fn read_piece(&self, at: PieceOf) -> BoxFuture<'_, Result<Option<Piece>, StoreError>> {
+    fn read_piece(&self, at: PieceOf) -> StoreFuture<'_, Option<Piece>> {
         self.call(move |session| async move { bodies::read(&session, at).await })
     }
 
-    fn check_files(&self, share: Share) -> BoxFuture<'_, Result<(), StoreError>> {
+    fn check_files(&self, share: Share) -> StoreFuture<'_, ()> {
         self.call(move |session| async move {
             records::check_files(&session, share).await?;
             prefixes::check(&session, share.partition).await?;
@@ -610,27 +590,27 @@ impl Store for PostgresStore {
         })
     }
 
-    fn find_body(&self, place: RowAddress, body: Body) -> BoxFuture<'_, Result<Option<Body>, StoreError>> {
+    fn find_body(&self, place: RowAddress, body: Body) -> StoreFuture<'_, Option<Body>> {
         self.call(move |session| async move { bodies::find(&session, place, body).await })
     }
 
-    fn loose_bodies(&self) -> BoxFuture<'_, Result<Vec<LooseBody>, StoreError>> {
+    fn loose_bodies(&self) -> StoreFuture<'_, Vec<LooseBody>> {
         self.call(move |session| async move { bodies::loose(&session).await })
     }
 
-    fn drop_bodies(&self, loose: Vec<LooseBody>) -> BoxFuture<'_, Result<(), StoreError>> {
+    fn drop_bodies(&self, loose: Vec<LooseBody>) -> StoreFuture<'_, ()> {
         self.call(move |session| async move { bodies::delete(&session, &loose).await })
     }
 
-    fn keep_conflict(&self, conflict: Conflict) -> BoxFuture<'_, Result<bool, StoreError>> {
+    fn keep_conflict(&self, conflict: Conflict) -> StoreFuture<'_, bool> {
         self.call(move |session| async move { conflict::keep(&session, &conflict).await })
     }
 
-    fn probe_commit(&self) -> BoxFuture<'_, Result<(), StoreError>> {
+    fn probe_commit(&self) -> StoreFuture<'_, ()> {
         self.call(move |session| async move { control::probe_commit(&session).await })
     }
 
-    fn keep_promises(&self, promises: Vec<(PartitionId, Promise)>) -> BoxFuture<'_, Result<(), StoreError>> {
+    fn keep_promises(&self, promises: Vec<(PartitionId, Promise)>) -> StoreFuture<'_, ()> {
         self.call(move |session| async move { control::keep_promises(&session, &promises).await })
     }
 

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::{TryStreamExt, pin_mut};
-use tercet_common::{Ballot, Epoch, Incarnation, KeyHash, PARTITIONS, Promise, Term};
+use tercet_common::{Epoch, Incarnation, KeyHash, PARTITIONS, Term};
 use tokio::time::{Instant, sleep};
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, Row};
@@ -153,7 +153,7 @@ pub(super) async fn start_generation(
     client: &Client,
     owner: &Owner,
     timeout: Duration,
-) -> Result<i64, StoreError> {
+) -> Result<(), StoreError> {
     const START: &str = "INSERT INTO tercet.identity AS i (worker_id, cluster_id, format_version, boot_generation) \
          VALUES ($1, $2, $3, 1) \
          ON CONFLICT (one) DO UPDATE SET boot_generation = i.boot_generation + 1 + floor(random() * 4294967296)::bigint \
@@ -161,7 +161,7 @@ pub(super) async fn start_generation(
     let params: [&(dyn ToSql + Sync); 3] = [&owner.worker_id, &owner.cluster_id, &FORMAT_VERSION];
     let started = within(timeout, client.query_opt(START, &params)).await?;
     started
-        .map(|row| row.get(0))
+        .map(drop)
         .ok_or_else(|| StoreError::Refused("another worker has just claimed this database".to_owned()))
 }
 
@@ -248,13 +248,11 @@ fn register(identity: &Row) -> Result<RingRegister, StoreError> {
 }
 
 fn partition(row: &Row) -> Result<PartitionRecord, StoreError> {
-    let promise: Promise = promise_at(row, 2)?;
-    let ballot = |column| -> Result<Ballot, StoreError> { ballot_at(row, column) };
     Ok(PartitionRecord {
-        promise,
-        gc_threshold: ballot(5)?,
-        flush: ballot(9)?,
-        highest: ballot(13)?,
+        promise: promise_at(row, 2)?,
+        gc_threshold: ballot_at(row, 5)?,
+        flush: ballot_at(row, 9)?,
+        highest: ballot_at(row, 13)?,
         vector: decode_clock(row.get(1))?,
         flush_clock: decode_clock(row.get(17))?,
         copied: Epoch(unsigned(row.get(18))?),
