@@ -34,7 +34,7 @@ use tercet_ring::quorum::majority;
 
 use super::stretch::{START, Stretch, across};
 use super::{
-    CALLS_AT_ONCE, ChosenFlush, HASHES_MAX, HealError, OpError, Part, Peers, Scope, Stable, Unanswered,
+    CALLS_AT_ONCE, ChosenFlush, HASHES_MAX, HealError, OpError, Part, Peers, Scope, Stable, Unanswered, ask,
     fetch, look, verify,
 };
 
@@ -208,19 +208,13 @@ fn chosen_flush(flushes: impl Iterator<Item = Ballot>) -> Option<Ballot> {
 
 async fn summaries<P: Peers>(peers: &P, group: &Stable, from: KeyHash) -> Result<Vec<Summary>, HealError> {
     let Scope { partition, epoch } = group.scope();
-    let ask = |worker: &WorkerIx| peers.ask(*worker, SyncRequest::Summary { partition, epoch, from });
-    let answers = join_all(group.replicas.iter().map(ask)).await;
-    let mut summaries = Vec::new();
-    for (worker, answer) in group.replicas.iter().copied().zip(answers) {
-        match answer {
-            Ok(SyncReply::Summed(summary)) if summary.next.is_none_or(|next| next > from) => {
-                summaries.push(summary);
-            }
-            Ok(_) => return Err(HealError::Malformed { worker }),
-            Err(why) => return Err(HealError::of(worker, why)),
-        }
-    }
-    Ok(summaries)
+    let sum = |worker: &WorkerIx| ask(peers, *worker, SyncRequest::Summary { partition, epoch, from });
+    let answers = join_all(group.replicas.iter().map(sum)).await;
+    let checked = |(&worker, answer): (&WorkerIx, Result<SyncReply, HealError>)| match answer? {
+        SyncReply::Summed(summary) if summary.next.is_none_or(|next| next > from) => Ok(summary),
+        _ => Err(HealError::Malformed { worker }),
+    };
+    group.replicas.iter().zip(answers).map(checked).collect()
 }
 
 fn same(summaries: &[Summary]) -> bool {

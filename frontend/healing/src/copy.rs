@@ -35,7 +35,7 @@ use tercet_core::WorkerIx;
 use tercet_ring::quorum::majority;
 
 use super::stretch::{START, Stretch};
-use super::{HealError, Part, Peers, Scope, fetch, look, order, verify};
+use super::{HealError, Part, Peers, Scope, ask, fetch, look, order, verify};
 
 /// The progress of copying one partition to a joining replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -282,11 +282,10 @@ impl<P: Peers> Run<'_, P> {
         let (flush, flush_clock) = (self.merged.flush, self.merged.flush_clock.clone());
         let request = SyncRequest::Begin { partition, epoch, copy, flush, flush_clock };
         let worker = self.joining;
-        match self.peers.ask(worker, request).await {
-            Ok(SyncReply::Done) => Ok(true),
-            Ok(SyncReply::Whole) => Ok(false),
-            Ok(_) => Err(HealError::Malformed { worker }),
-            Err(why) => Err(HealError::of(worker, why)),
+        match ask(self.peers, worker, request).await? {
+            SyncReply::Done => Ok(true),
+            SyncReply::Whole => Ok(false),
+            _ => Err(HealError::Malformed { worker }),
         }
     }
 

@@ -29,7 +29,7 @@ use tercet_core::WorkerIx;
 use tercet_ring::Partitions;
 
 use super::compare::{Compared, compare, compare_flush, compare_keys};
-use super::{HealError, Peers, Stable, order};
+use super::{HealError, Peers, Stable, ask, order};
 
 /// The number of entries that a delta sync gathers from each journal before it compares their keys,
 /// a few dozen per partition. It may be exceeded by one page.
@@ -111,10 +111,9 @@ pub async fn delta<P: Peers>(peers: &P, job: &DeltaJob, done: &mut Delta) -> Res
 }
 
 async fn recall<P: Peers>(peers: &P, worker: WorkerIx) -> Result<PeerProgress, HealError> {
-    match peers.ask(worker, SyncRequest::Recall).await {
-        Ok(SyncReply::Remembered(memory)) => Ok(memory),
-        Ok(_) => Err(HealError::Malformed { worker }),
-        Err(why) => Err(HealError::of(worker, why)),
+    match ask(peers, worker, SyncRequest::Recall).await? {
+        SyncReply::Remembered(memory) => Ok(memory),
+        _ => Err(HealError::Malformed { worker }),
     }
 }
 
@@ -226,15 +225,14 @@ impl<P: Peers> Sync<'_, P> {
 
     async fn changes(&self, worker: WorkerIx, since: u64) -> Result<Changes, HealError> {
         let limit = SYNC_ENTRIES_MAX as u32;
-        match self.peers.ask(worker, SyncRequest::Changes { since, limit }).await {
+        match ask(self.peers, worker, SyncRequest::Changes { since, limit }).await? {
             // A reply that announces more without advancing would loop forever.
-            Ok(SyncReply::Changed(changes))
+            SyncReply::Changed(changes)
                 if changes.pruned || changes.upto > since || (changes.upto == since && !changes.more) =>
             {
                 Ok(changes)
             }
-            Ok(_) => Err(HealError::Malformed { worker }),
-            Err(why) => Err(HealError::of(worker, why)),
+            _ => Err(HealError::Malformed { worker }),
         }
     }
 

@@ -216,12 +216,16 @@ const HASHES_MAX: usize = 1_024;
 /// Concurrent single-key calls per procedure, kept low to leave room for clients.
 const CALLS_AT_ONCE: usize = 16;
 
+/// Sends a request to a worker, and turns a refusal or a lost answer into the error of the task.
+async fn ask<P: Peers>(peers: &P, worker: WorkerIx, request: SyncRequest) -> Result<SyncReply, HealError> {
+    peers.ask(worker, request).await.map_err(|why| HealError::of(worker, why))
+}
+
 /// Sends a request whose only expected reply is `Done`.
 async fn order<P: Peers>(peers: &P, worker: WorkerIx, request: SyncRequest) -> Result<(), HealError> {
-    match peers.ask(worker, request).await {
-        Ok(SyncReply::Done) => Ok(()),
-        Ok(_) => Err(HealError::Malformed { worker }),
-        Err(why) => Err(HealError::of(worker, why)),
+    match ask(peers, worker, request).await? {
+        SyncReply::Done => Ok(()),
+        _ => Err(HealError::Malformed { worker }),
     }
 }
 
@@ -237,10 +241,8 @@ async fn fetch<P: Peers>(
     let Scope { partition, epoch } = scope;
     let hashes = &hashes[..hashes.len().min(HASHES_MAX)];
     let request = SyncRequest::Fetch { partition, epoch, hashes: hashes.to_vec() };
-    let rows = match peers.ask(worker, request).await {
-        Ok(SyncReply::Rows(rows)) => rows,
-        Ok(_) => return Err(HealError::Malformed { worker }),
-        Err(why) => return Err(HealError::of(worker, why)),
+    let SyncReply::Rows(rows) = ask(peers, worker, request).await? else {
+        return Err(HealError::Malformed { worker });
     };
     if !is_verified && rows.iter().flatten().any(|row| row.checksum.is_none()) {
         return Err(HealError::of(worker, Unanswered::Refused(Refusal::Damaged)));
@@ -269,18 +271,17 @@ async fn look<P: Peers>(
 ) -> Result<Vec<Part>, HealError> {
     let Scope { partition, epoch } = scope;
     let request = || SyncRequest::Look { partition, epoch, hashes: hashes.to_vec() };
-    let answers = join_all(workers.iter().map(|worker| peers.ask(*worker, request()))).await;
+    let answers = join_all(workers.iter().map(|worker| ask(peers, *worker, request()))).await;
     let mut parts = Vec::with_capacity(workers.len());
     for (worker, answer) in workers.iter().copied().zip(answers) {
-        match answer {
-            Ok(SyncReply::Digested(digest))
+        match answer? {
+            SyncReply::Digested(digest)
                 if digest.entries.is_sorted_by(|a, b| a.hash < b.hash)
                     && digest.entries.iter().all(|e| hashes.binary_search(&e.hash).is_ok()) =>
             {
                 parts.push(Part { worker, state: digest.state, entries: digest.entries });
             }
-            Ok(_) => return Err(HealError::Malformed { worker }),
-            Err(why) => return Err(HealError::of(worker, why)),
+            _ => return Err(HealError::Malformed { worker }),
         }
     }
     Ok(parts)

@@ -120,10 +120,7 @@ impl<O: Owner> Run<'_, O> {
     async fn stretch(&mut self, mut parts: Vec<Part>) -> Result<(), HealError> {
         verify(self.owner, self.group.scope(), &mut parts).await?;
         self.done.compared.rows += parts.iter().map(|part| part.entries.len() as u64).max().unwrap_or(0);
-        let hashes = Vec::from_iter(
-            across(&parts).filter(|(hash, across)| needs_work(&parts, *hash, across)).map(|key| key.0),
-        );
-        for hashes in hashes.chunks(HASHES_MAX) {
+        for hashes in needing_work(&parts).chunks(HASHES_MAX) {
             self.keys(hashes.to_vec()).await?;
         }
         Ok(())
@@ -139,10 +136,7 @@ impl<O: Owner> Run<'_, O> {
             {
                 *self.done.found.entry(worker).or_default() += 1;
             }
-            hashes = across(&parts)
-                .filter(|(hash, across)| needs_work(&parts, *hash, across))
-                .map(|key| key.0)
-                .collect();
+            hashes = needing_work(&parts);
             if hashes.is_empty() || round == ROUNDS_MAX {
                 self.leave(&parts);
                 break;
@@ -253,6 +247,11 @@ impl<O: Owner> Run<'_, O> {
 fn damaged(parts: &[Part]) -> impl Iterator<Item = (WorkerIx, &DigestEntry)> {
     let entries = parts.iter().flat_map(|part| part.entries.iter().map(|entry| (part.worker, entry)));
     entries.filter(|(_, entry)| entry.condition.flaw().is_some())
+}
+
+/// The hashes of the keys that have a damaged or unchecked copy, or whose copies differ.
+fn needing_work(parts: &[Part]) -> Vec<KeyHash> {
+    across(parts).filter(|(hash, across)| needs_work(parts, *hash, across)).map(|key| key.0).collect()
 }
 
 fn needs_work(parts: &[Part], hash: KeyHash, across: &[Option<DigestEntry>]) -> bool {

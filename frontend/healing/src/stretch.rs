@@ -16,7 +16,7 @@ use tercet_common::sync::{Digest, DigestEntry, SYNC_ENTRIES_MAX};
 use tercet_common::{KeyHash, SyncReply, SyncRequest};
 use tercet_core::WorkerIx;
 
-use super::{HealError, Part, Peers, Scope};
+use super::{HealError, Part, Peers, Scope, ask};
 
 pub(super) const START: KeyHash = KeyHash([0; 16]);
 
@@ -41,8 +41,7 @@ impl Stretch {
         workers: &[WorkerIx],
         from: KeyHash,
     ) -> Result<Self, HealError> {
-        let limit = SYNC_ENTRIES_MAX as u32;
-        let answers = join_all(workers.iter().map(|worker| digest(peers, scope, *worker, from, limit))).await;
+        let answers = join_all(workers.iter().map(|worker| digest(peers, scope, *worker, from))).await;
         let mut parts = Vec::with_capacity(workers.len());
         let mut next: Option<KeyHash> = None;
         for (worker, answer) in workers.iter().zip(answers) {
@@ -91,18 +90,16 @@ pub(super) fn across(parts: &[Part]) -> impl Iterator<Item = (KeyHash, Across)> 
 }
 
 /// Reads one worker's digest, and checks that it is sorted, within bounds, and makes progress.
-pub(super) async fn digest<P: Peers>(
+async fn digest<P: Peers>(
     peers: &P,
     scope: Scope,
     worker: WorkerIx,
     from: KeyHash,
-    limit: u32,
 ) -> Result<Digest, HealError> {
     let Scope { partition, epoch } = scope;
-    let digest = match peers.ask(worker, SyncRequest::Digest { partition, epoch, from, limit }).await {
-        Ok(SyncReply::Digested(digest)) => digest,
-        Ok(_) => return Err(HealError::Malformed { worker }),
-        Err(why) => return Err(HealError::of(worker, why)),
+    let request = SyncRequest::Digest { partition, epoch, from, limit: SYNC_ENTRIES_MAX as u32 };
+    let SyncReply::Digested(digest) = ask(peers, worker, request).await? else {
+        return Err(HealError::Malformed { worker });
     };
     let entries = &digest.entries;
     let ordered = entries.is_sorted_by(|a, b| a.hash < b.hash)

@@ -7,7 +7,7 @@ use tercet_common::damage::{Condition, Flaw, Tally, Vote};
 use tercet_common::sync::DigestEntry;
 use tercet_common::{Ballot, KeyHash, SyncReply, SyncRequest};
 
-use super::{HASHES_MAX, HealError, Part, Peers, Scope, Unanswered};
+use super::{HASHES_MAX, HealError, Part, Peers, Scope, Unanswered, ask};
 
 /// Has each worker read the rows that its part lists, and replaces the entries by ones that state
 /// each row's condition. The workers take turns, so that the others are free for clients.
@@ -26,8 +26,8 @@ async fn verify_part<P: Peers>(
     let (worker, mut rest, mut verified) = (part.worker, &part.entries[..], Vec::new());
     while !rest.is_empty() {
         let mut hashes = Vec::from_iter(rest.iter().take(HASHES_MAX).map(|entry| entry.hash));
-        let reply = peers.ask(worker, SyncRequest::Verify { partition, epoch, hashes: hashes.clone() }).await;
-        let SyncReply::Digested(digest) = reply.map_err(|why| HealError::of(worker, why))? else {
+        let request = SyncRequest::Verify { partition, epoch, hashes: hashes.clone() };
+        let SyncReply::Digested(digest) = ask(peers, worker, request).await? else {
             return Err(HealError::Malformed { worker });
         };
         hashes.retain(|hash| digest.next.is_none_or(|next| *hash < next));
