@@ -638,10 +638,7 @@ fn drop_idle_members(config: &mut RingConfig, states: &[State]) {
 
 fn sort_members(config: &mut RingConfig) {
     let mut order: Vec<usize> = (0..config.members.len()).collect();
-    order.sort_by(|a, b| {
-        let key = |ix: usize| (&config.members[ix].id, &config.members[ix].uuid);
-        key(*a).cmp(&key(*b))
-    });
+    order.sort_by_key(|ix| (&config.members[*ix].id, &config.members[*ix].uuid));
     let mut place = vec![0u16; order.len()];
     for (to, from) in order.iter().enumerate() {
         place[*from] = to as u16;

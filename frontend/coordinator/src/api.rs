@@ -430,17 +430,6 @@ impl Coordinator {
         self.engine.keys(from, limit, filter).await
     }
 
-    /// See [`super::engine::Listings::current_rows`].
-    pub(crate) async fn current_rows(
-        &self,
-        from: RowId,
-        last: PartitionId,
-        limit: usize,
-        database: Database,
-    ) -> Result<CurrentPage, OpError> {
-        self.engine.current_rows(from, last, limit, database).await
-    }
-
     /// Each change of a key is shown by the listings and reads that are made while the fence holds, or else
     /// recorded for the readers that the change queue had at the call.
     pub async fn fence(&self) -> Result<Fence, OpError> {

@@ -25,6 +25,9 @@ use super::status::ClusterStatus;
 use super::transaction::{Intent, Locked, Need};
 use crate::scrub::ScrubState;
 
+/// The outcome of a call of an engine, once the call has ended. The future does not borrow the engine.
+pub type OpFuture<T> = BoxFuture<'static, Result<T, OpError>>;
+
 /// The storage engine behind a coordinator, with one trait object for each kind of caller. They are usually
 /// all the same object, but a test may replace some of them.
 #[derive(Clone)]
@@ -57,12 +60,7 @@ pub trait Operations: Send + Sync {
     /// submitted before the read is answered. To rule that out, wait for the read first.
     fn submit(&self, op: Op);
     /// Locks keys, each named once, for a transaction, and reads what it needs of them.
-    fn begin(
-        &self,
-        keys: Vec<Key>,
-        need: Need,
-        intent: Intent,
-    ) -> BoxFuture<'static, Result<Locked, OpError>>;
+    fn begin(&self, keys: Vec<Key>, need: Need, intent: Intent) -> OpFuture<Locked>;
     /// Returns for each key whether a transaction that has its lock could read it without asking a worker.
     /// This is a hint, and `false` is always safe.
     fn are_in_memory(&self, keys: &[Key]) -> Vec<bool> {
@@ -79,8 +77,7 @@ pub trait Operations: Send + Sync {
 pub trait Values: Send + Sync {
     /// Fetches part of a value that was read without its bytes ([`super::ReadOp::whole`]). `None` if it
     /// has been replaced since.
-    fn bytes(&self, row: Arc<Row>, range: Range<usize>)
-    -> BoxFuture<'static, Result<Option<Bytes>, OpError>>;
+    fn bytes(&self, row: Arc<Row>, range: Range<usize>) -> OpFuture<Option<Bytes>>;
     /// Whether this frontend remembers that there is no such key, and is not writing it. Unlike a
     /// read, this asks no worker, and so does not prove that the frontend is still the active one.
     fn remembers_absence(&self, key: &Key) -> bool;
@@ -98,16 +95,11 @@ pub type Fence = Arc<dyn Fn() -> bool + Send + Sync>;
 pub trait Listings: Send + Sync {
     /// Returns a page of the rows at or after `from` that match the filter. A scan is no snapshot: it only
     /// guarantees that a key which lives through the whole scan is seen at least once.
-    fn scan(&self, from: RowId, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>>;
+    fn scan(&self, from: RowId, filter: ScanFilter) -> OpFuture<ScanPage>;
     /// Returns a page of about `limit` live keys at or after `from`. The page may be short, or even empty,
     /// although more follow. A key that lives through the whole listing is seen at least once, even if it is
     /// renewed just before it expires.
-    fn keys(
-        &self,
-        from: RowId,
-        limit: usize,
-        filter: KeyFilter,
-    ) -> BoxFuture<'static, Result<KeyPage, OpError>>;
+    fn keys(&self, from: RowId, limit: usize, filter: KeyFilter) -> OpFuture<KeyPage>;
     /// Returns a page of about `limit` keys from `from` to the end of the partition `last`, among which is every key that
     /// [`Self::keys`] has to list. Most come with the row that a linearizable read would return, which is much cheaper
     /// than those reads.
@@ -117,10 +109,10 @@ pub trait Listings: Send + Sync {
         last: PartitionId,
         limit: usize,
         database: Database,
-    ) -> BoxFuture<'static, Result<CurrentPage, OpError>>;
+    ) -> OpFuture<CurrentPage>;
     /// Makes sure that no put which has ended, of any frontend, can still land on a replica that is in reach.
-    fn fence(&self) -> BoxFuture<'static, Result<Fence, OpError>>;
-    fn count(&self, accuracy: Accuracy) -> BoxFuture<'static, Result<KeyCounts, OpError>>;
+    fn fence(&self) -> OpFuture<Fence>;
+    fn count(&self, accuracy: Accuracy) -> OpFuture<KeyCounts>;
     /// Returns the times by which a search judges expiry. A key that has expired by that moment can be
     /// renewed only by a transaction that holds it already.
     fn observe_expiry(&self) -> ExpiryTimes;
@@ -142,30 +134,25 @@ pub struct Settling {
 pub trait Flushes: Send + Sync {
     /// Makes sure that each put to these databases that has ended has taken effect, or never will. After
     /// [`OpError::Unsettled`], a later call continues the work. Only the engine of one shard can do it.
-    fn settle(&self, job: Settling) -> BoxFuture<'static, Result<(), OpError>>;
+    fn settle(&self, job: Settling) -> OpFuture<()>;
 
     /// The keys whose latest versions [`Self::copies`] may not show, because only the transaction log
     /// holds them. Ask for these first.
-    fn unapplied(&self, databases: Databases) -> BoxFuture<'static, Result<Unapplied, OpError>>;
+    fn unapplied(&self, databases: Databases) -> OpFuture<Unapplied>;
 
     /// Waits until the replicas hold every change that has been acknowledged so far.
-    fn checkpoint(&self) -> BoxFuture<'static, Result<(), OpError>>;
+    fn checkpoint(&self) -> OpFuture<()>;
 
     /// Deletes all keys of database 0 by flush ballots. After an error some partitions may still hold
     /// theirs, so [`super::Coordinator::flush`] retires the database first.
-    fn flush(&self) -> BoxFuture<'static, Result<(), OpError>>;
+    fn flush(&self) -> OpFuture<()>;
     /// Takes these stored databases out of the last count, because they were flushed.
     fn emptied(&self, databases: Databases);
     /// Returns a page of rows without their data, with every key that [may have a
     /// value](super::databases::copies) on the workers, even an outdated or expired one. `level` says how
     /// many replicas must answer.
-    fn copies(
-        &self,
-        from: RowId,
-        limit: usize,
-        databases: Databases,
-        level: ReadLevel,
-    ) -> BoxFuture<'static, Result<ScanPage, OpError>>;
+    fn copies(&self, from: RowId, limit: usize, databases: Databases, level: ReadLevel)
+    -> OpFuture<ScanPage>;
 }
 
 /// The state of the workers, for operators and WAIT.

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tercet_common::Key;
 use tokio::sync::watch;
 
-use crate::engine::{Engine, Operations};
+use crate::engine::{Engine, OpFuture, Operations};
 use crate::memory::MemoryEngine;
 use crate::transaction::{Committed, Intent, KeyChange, Locked, Locks, Need, Order, Versions};
 use crate::{CommitError, Coordinator, Op, OpError};
@@ -129,12 +129,7 @@ impl Operations for GatedEngine {
         self.pass(Box::new(|engine| engine.submit(op)));
     }
 
-    fn begin(
-        &self,
-        keys: Vec<Key>,
-        need: Need,
-        intent: Intent,
-    ) -> BoxFuture<'static, Result<Locked, OpError>> {
+    fn begin(&self, keys: Vec<Key>, need: Need, intent: Intent) -> OpFuture<Locked> {
         let (tell, told) = tokio::sync::oneshot::channel();
         self.pass(Box::new(move |engine| drop(tell.send(engine.begin(keys, need, intent)))));
         let obstacles = self.obstacles.clone();

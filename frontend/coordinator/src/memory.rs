@@ -28,7 +28,9 @@ use super::api::{
     ScanFilter, ScanPage, Update, WorkerReadError, WriteOp, Written, data_within,
 };
 use super::databases::numbering::CurrentNumbering;
-use super::engine::{Admin, ExpiryTimes, Fence, Flushes, Listings, Operations, Properties, Settling, Values};
+use super::engine::{
+    Admin, ExpiryTimes, Fence, Flushes, Listings, OpFuture, Operations, Properties, Settling, Values,
+};
 use super::inspect::Inspect;
 use super::status::{ClusterStatus, PartitionStatus};
 use super::transaction::{Intent, Locked, Need};
@@ -266,12 +268,7 @@ impl Operations for MemoryEngine {
         }
     }
 
-    fn begin(
-        &self,
-        mut keys: Vec<Key>,
-        need: Need,
-        intent: Intent,
-    ) -> BoxFuture<'static, Result<Locked, OpError>> {
+    fn begin(&self, mut keys: Vec<Key>, need: Need, intent: Intent) -> OpFuture<Locked> {
         let this = self.this.upgrade();
         let optional = intent.split_optional(&mut keys).unwrap_or_default();
         Box::pin(async move { this.ok_or(OpError::MOVING)?.lock(keys, optional, need).await })
@@ -287,11 +284,7 @@ impl Operations for MemoryEngine {
 }
 
 impl Values for MemoryEngine {
-    fn bytes(
-        &self,
-        row: Arc<Row>,
-        range: Range<usize>,
-    ) -> BoxFuture<'static, Result<Option<Bytes>, OpError>> {
+    fn bytes(&self, row: Arc<Row>, range: Range<usize>) -> OpFuture<Option<Bytes>> {
         let bytes = data_within(&row, range);
         Box::pin(async move { Ok(Some(bytes)) })
     }
@@ -306,17 +299,12 @@ impl Values for MemoryEngine {
 }
 
 impl Listings for MemoryEngine {
-    fn scan(&self, from: RowId, filter: ScanFilter) -> BoxFuture<'static, Result<ScanPage, OpError>> {
+    fn scan(&self, from: RowId, filter: ScanFilter) -> OpFuture<ScanPage> {
         let page = self.page(from, filter);
         Box::pin(async move { Ok(page) })
     }
 
-    fn keys(
-        &self,
-        from: RowId,
-        limit: usize,
-        filter: KeyFilter,
-    ) -> BoxFuture<'static, Result<KeyPage, OpError>> {
+    fn keys(&self, from: RowId, limit: usize, filter: KeyFilter) -> OpFuture<KeyPage> {
         let page = self.key_page(from, limit, &filter);
         Box::pin(async move { Ok(page) })
     }
@@ -328,7 +316,7 @@ impl Listings for MemoryEngine {
         last: PartitionId,
         limit: usize,
         database: Database,
-    ) -> BoxFuture<'static, Result<CurrentPage, OpError>> {
+    ) -> OpFuture<CurrentPage> {
         let filter = ScanFilter { limit, with_data: true, expired_by: None, databases: database.into() };
         let ScanPage { mut rows, next } = self.page(from, filter);
         rows.retain(|row| row.key.partition() <= last);
@@ -338,14 +326,14 @@ impl Listings for MemoryEngine {
         Box::pin(async move { Ok(CurrentPage { keys, next: next.into_iter().chain(end).min() }) })
     }
 
-    fn fence(&self) -> BoxFuture<'static, Result<Fence, OpError>> {
+    fn fence(&self) -> OpFuture<Fence> {
         let (this, late_puts) =
             (self.this.upgrade().expect("the engine is in use"), self.state.lock().late_puts);
         let fence: Fence = Arc::new(move || this.state.lock().late_puts == late_puts);
         Box::pin(async { Ok(fence) })
     }
 
-    fn count(&self, _: Accuracy) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
+    fn count(&self, _: Accuracy) -> OpFuture<KeyCounts> {
         let now = self.now();
         let state = self.state.lock();
         let is_counted = |row: &&Row| row.content.is_live(now) && Databases::CLIENTS.has(row.key.database());
@@ -374,7 +362,7 @@ impl Listings for MemoryEngine {
 }
 
 impl Flushes for MemoryEngine {
-    fn settle(&self, job: Settling) -> BoxFuture<'static, Result<(), OpError>> {
+    fn settle(&self, job: Settling) -> OpFuture<()> {
         let this = self.this.upgrade().expect("the engine is in use");
         let mut in_doubt = self.state.lock().in_doubt.clone();
         in_doubt.retain(|(key, ..)| job.databases.iter().any(|range| range.has(key.database())));
@@ -389,15 +377,15 @@ impl Flushes for MemoryEngine {
         })
     }
 
-    fn unapplied(&self, _: Databases) -> BoxFuture<'static, Result<Unapplied, OpError>> {
+    fn unapplied(&self, _: Databases) -> OpFuture<Unapplied> {
         Box::pin(async { Ok(Unapplied::default()) })
     }
 
-    fn checkpoint(&self) -> BoxFuture<'static, Result<(), OpError>> {
+    fn checkpoint(&self) -> OpFuture<()> {
         Box::pin(async { Ok(()) })
     }
 
-    fn flush(&self) -> BoxFuture<'static, Result<(), OpError>> {
+    fn flush(&self) -> OpFuture<()> {
         let mut state = self.state.lock();
         let outcome = state.admit_write();
         // A flush that fails has reached some partitions.
@@ -409,13 +397,7 @@ impl Flushes for MemoryEngine {
 
     fn emptied(&self, _: Databases) {}
 
-    fn copies(
-        &self,
-        from: RowId,
-        limit: usize,
-        databases: Databases,
-        _: ReadLevel,
-    ) -> BoxFuture<'static, Result<ScanPage, OpError>> {
+    fn copies(&self, from: RowId, limit: usize, databases: Databases, _: ReadLevel) -> OpFuture<ScanPage> {
         self.scan(from, ScanFilter { limit, with_data: false, expired_by: None, databases })
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tercet_common::UnixMillis;
 use tercet_common::sync::{HighWaterMark, PeerProgress};
+use tercet_config::Config;
 use tercet_config::Secret;
 use tercet_proto::convert::{WireError, ask_to_wire};
 use tercet_proto::v1::replica_client::ReplicaClient;
@@ -38,17 +39,12 @@ pub(super) struct Peers {
 }
 
 impl Peers {
-    pub(super) fn new(
-        cluster_id: String,
-        secret: Option<Secret>,
-        tls: Option<Tls>,
-        timeout: Duration,
-    ) -> Self {
+    pub(super) fn new(config: &Config, timeout: Duration) -> Self {
         Self {
-            cluster_id,
+            cluster_id: config.cluster_id.clone(),
             identity: Mutex::new(None),
-            secret,
-            tls,
+            secret: config.cluster_secret.clone(),
+            tls: config.cluster_tls.clone(),
             timeout,
             channels: Mutex::new(HashMap::new()),
         }

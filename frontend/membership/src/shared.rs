@@ -49,12 +49,7 @@ impl Shared {
     pub(super) fn new(config: &Config, incarnation: Incarnation, timing: Timing, members: Members) -> Self {
         let view = watch::Sender::new(Arc::new(members.view(Duration::ZERO)));
         Self {
-            peers: Peers::new(
-                config.cluster_id.clone(),
-                config.cluster_secret.clone(),
-                config.cluster_tls.clone(),
-                timing.call_timeout,
-            ),
+            peers: Peers::new(config, timing.call_timeout),
             cluster_id: config.cluster_id.clone(),
             secret: config.cluster_secret.clone(),
             incarnation,

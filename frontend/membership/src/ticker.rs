@@ -63,12 +63,10 @@ struct Gauges(HashMap<WorkerId, (Gauge, Gauge)>);
 impl Gauges {
     fn set(&mut self, view: &MembersView) {
         for worker in &view.workers {
-            if !self.0.contains_key(&worker.id) {
+            let (health, age) = self.0.entry(worker.id.clone()).or_insert_with(|| {
                 let label = &[worker.id.as_str()];
-                let handles = (m::WORKER_HEALTH.gauge(label), m::WORKER_HEARTBEAT_AGE.gauge(label));
-                self.0.insert(worker.id.clone(), handles);
-            }
-            let (health, age) = &self.0[&worker.id];
+                (m::WORKER_HEALTH.gauge(label), m::WORKER_HEARTBEAT_AGE.gauge(label))
+            });
             health.set(health_number(worker.health));
             if let Some(seen) = &worker.seen {
                 age.set(seen.age.as_secs_f64());

@@ -103,10 +103,8 @@ impl Renaming {
             if self.is_spare(stored) {
                 return (stored, stored);
             }
-            (
-                stored,
-                Some(numbering.shown(stored)).filter(is_free).or_else(|| spares.next()).unwrap_or(stored),
-            )
+            let spare = Some(numbering.shown(stored)).filter(is_free).or_else(|| spares.next());
+            (stored, spare.unwrap_or(stored))
         };
         Ok(Plan::Retire(all().filter(is_flushed).map(with_spare).collect()))
     }

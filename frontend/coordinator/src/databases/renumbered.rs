@@ -14,7 +14,7 @@ use crate::api::{
 };
 use crate::databases::locks::{DatabaseLocks, Exclusive, Shares};
 use crate::databases::numbering::{CurrentNumbering, Layout, Numbering};
-use crate::engine::Engine;
+use crate::engine::{Engine, OpFuture};
 use crate::inspect::Inspect;
 use crate::progress::Progress;
 use crate::transaction::{CommitError, Committed, Intent, KeyChange, Locked, Locks, Need, Order, Versions};
@@ -105,11 +105,7 @@ impl Renumbered {
         });
     }
 
-    pub(crate) fn bytes(
-        &self,
-        row: Arc<Row>,
-        range: Range<usize>,
-    ) -> BoxFuture<'static, Result<Option<Bytes>, OpError>> {
+    pub(crate) fn bytes(&self, row: Arc<Row>, range: Range<usize>) -> OpFuture<Option<Bytes>> {
         let database = self.numbering.get().stored(row.key.database());
         self.stored.values.bytes(within(row, database), range)
     }
@@ -130,12 +126,7 @@ impl Renumbered {
         self.stored.operations.count_squashed(commands);
     }
 
-    pub(crate) fn begin(
-        &self,
-        keys: Vec<Key>,
-        need: Need,
-        intent: Intent,
-    ) -> BoxFuture<'static, Result<Locked, OpError>> {
+    pub(crate) fn begin(&self, keys: Vec<Key>, need: Need, intent: Intent) -> OpFuture<Locked> {
         let current = self.numbering.clone();
         let locked = self.stored.operations.begin(stored_keys(&current.get(), keys), need, intent);
         Box::pin(locked.map_ok(|Locked { versions, locks }| Locked {
@@ -144,11 +135,7 @@ impl Renumbered {
         }))
     }
 
-    pub(crate) fn scan(
-        &self,
-        from: RowId,
-        filter: ScanFilter,
-    ) -> BoxFuture<'static, Result<ScanPage, OpError>> {
+    pub(crate) fn scan(&self, from: RowId, filter: ScanFilter) -> OpFuture<ScanPage> {
         let Layout { numbering, retired, .. } = self.numbering.layout();
         let filter = ScanFilter { databases: numbering.stored_range(filter.databases), ..filter };
         Box::pin(self.stored.listings.scan(from, filter).map_ok(move |mut page| {
@@ -157,12 +144,7 @@ impl Renumbered {
         }))
     }
 
-    pub(crate) fn keys(
-        &self,
-        from: RowId,
-        limit: usize,
-        filter: KeyFilter,
-    ) -> BoxFuture<'static, Result<KeyPage, OpError>> {
+    pub(crate) fn keys(&self, from: RowId, limit: usize, filter: KeyFilter) -> OpFuture<KeyPage> {
         let Layout { numbering, retired, .. } = self.numbering.layout();
         let (shown, database) = (filter.database, numbering.stored(filter.database));
         if retired.contains(&database) {
@@ -178,13 +160,14 @@ impl Renumbered {
         ))
     }
 
+    /// See [`super::engine::Listings::current_rows`].
     pub(crate) fn current_rows(
         &self,
         from: RowId,
         last: PartitionId,
         limit: usize,
         database: Database,
-    ) -> BoxFuture<'static, Result<CurrentPage, OpError>> {
+    ) -> OpFuture<CurrentPage> {
         let Layout { numbering, retired, .. } = self.numbering.layout();
         let (shown, database) = (database, numbering.stored(database));
         if retired.contains(&database) {
@@ -199,7 +182,7 @@ impl Renumbered {
         }))
     }
 
-    pub fn count(&self, accuracy: Accuracy) -> BoxFuture<'static, Result<KeyCounts, OpError>> {
+    pub fn count(&self, accuracy: Accuracy) -> OpFuture<KeyCounts> {
         let layout = self.numbering.layout();
         Box::pin(self.stored.listings.count(accuracy).map_ok(move |counts| shown_counts(&layout, counts)))
     }

@@ -39,10 +39,8 @@ impl Role {
             Self::Primary => String::new(),
             Self::Demoted => "demoted".to_owned(),
             Self::Follower { source, staging } => {
-                format!(
-                    "follower {source}{}",
-                    String::from_iter(staging.iter().map(|stored| format!(" {stored}")))
-                )
+                let staging = String::from_iter(staging.iter().map(|stored| format!(" {stored}")));
+                format!("follower {source}{staging}")
             }
         }
     }

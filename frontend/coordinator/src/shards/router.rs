@@ -20,7 +20,7 @@ use super::{Destination, Shards, remote};
 use crate::databases::numbering::CurrentNumbering;
 use crate::databases::renumbered::Renumbered;
 use crate::engine::{
-    Admin, Engine, ExpiryTimes, Fence, Flushes, Listings, Operations, Properties, Settling, Values,
+    Admin, Engine, ExpiryTimes, Fence, Flushes, Listings, OpFuture, Operations, Properties, Settling, Values,
 };
 use crate::inspect::Inspect;
 use crate::scrub::ScrubState;
@@ -30,8 +30,6 @@ use crate::{
     Accuracy, CommitError, CurrentPage, DrainError, KeyCounts, KeyPage, Need, Op, OpError, ReadLevel, RowId,
     ScanFilter, ScanPage, WorkerReadError,
 };
-
-type Answer<T> = BoxFuture<'static, Result<T, OpError>>;
 
 /// An engine that passes each request on to the shard that it concerns, or to all shards of this frontend.
 pub struct Router {
@@ -62,9 +60,9 @@ impl Router {
     fn page<P: Default + Send + 'static>(
         &self,
         from: RowId,
-        ask: impl FnOnce(&Renumbered) -> Answer<P> + Send + 'static,
+        ask: impl FnOnce(&Renumbered) -> OpFuture<P> + Send + 'static,
         next: fn(&mut P) -> &mut Option<RowId>,
-    ) -> Answer<P> {
+    ) -> OpFuture<P> {
         let shards = self.shards.clone();
         Box::pin(async move {
             let mut guards = shards.enter_own().await?;
@@ -85,7 +83,7 @@ fn sum(all: Vec<KeyCounts>) -> KeyCounts {
     total
 }
 
-fn refused<T: Send + 'static>() -> Answer<T> {
+fn refused<T: Send + 'static>() -> OpFuture<T> {
     Box::pin(ready(Err(OpError::OtherShard)))
 }
 
@@ -97,7 +95,7 @@ impl Operations for Router {
         }
     }
 
-    fn begin(&self, keys: Vec<Key>, need: Need, intent: Intent) -> Answer<Locked> {
+    fn begin(&self, keys: Vec<Key>, need: Need, intent: Intent) -> OpFuture<Locked> {
         let Some(first) = keys.first() else {
             let versions = Versions { now: UnixMillis::now(), rows: Vec::new() };
             return Box::pin(ready(Ok(Locked { versions, locks: Box::new(NoKeys) })));
@@ -124,7 +122,7 @@ impl Locks for NoKeys {
 }
 
 impl Values for Router {
-    fn bytes(&self, row: Arc<Row>, range: Range<usize>) -> Answer<Option<Bytes>> {
+    fn bytes(&self, row: Arc<Row>, range: Range<usize>) -> OpFuture<Option<Bytes>> {
         self.engine_of(&row.key).map_or_else(refused, |engine| engine.bytes(row, range))
     }
 
@@ -142,11 +140,11 @@ impl Values for Router {
 }
 
 impl Listings for Router {
-    fn scan(&self, from: RowId, filter: ScanFilter) -> Answer<ScanPage> {
+    fn scan(&self, from: RowId, filter: ScanFilter) -> OpFuture<ScanPage> {
         self.page(from, move |engine| engine.scan(from, filter), |page| &mut page.next)
     }
 
-    fn keys(&self, from: RowId, limit: usize, filter: KeyFilter) -> Answer<KeyPage> {
+    fn keys(&self, from: RowId, limit: usize, filter: KeyFilter) -> OpFuture<KeyPage> {
         self.page(from, move |engine| engine.keys(from, limit, filter), |page| &mut page.next)
     }
 
@@ -156,15 +154,15 @@ impl Listings for Router {
         last: PartitionId,
         limit: usize,
         database: Database,
-    ) -> Answer<CurrentPage> {
+    ) -> OpFuture<CurrentPage> {
         self.page(from, move |engine| engine.current_rows(from, last, limit, database), |page| &mut page.next)
     }
 
-    fn fence(&self) -> Answer<Fence> {
+    fn fence(&self) -> OpFuture<Fence> {
         refused()
     }
 
-    fn count(&self, accuracy: Accuracy) -> Answer<KeyCounts> {
+    fn count(&self, accuracy: Accuracy) -> OpFuture<KeyCounts> {
         if accuracy == Accuracy::Recent {
             // A recent count must not wait for a shard that is moving.
             let counts = try_join_all(self.own().iter().map(|engine| engine.count(accuracy)));
@@ -191,25 +189,25 @@ impl Listings for Router {
 /// The router refuses the steps of a flush. One shard's log decides a flush, so [`crate::Coordinator::flush`]
 /// takes these steps in each shard.
 impl Flushes for Router {
-    fn settle(&self, _: Settling) -> Answer<()> {
+    fn settle(&self, _: Settling) -> OpFuture<()> {
         refused()
     }
 
-    fn unapplied(&self, _: Databases) -> Answer<Unapplied> {
+    fn unapplied(&self, _: Databases) -> OpFuture<Unapplied> {
         refused()
     }
 
-    fn checkpoint(&self) -> Answer<()> {
+    fn checkpoint(&self) -> OpFuture<()> {
         refused()
     }
 
-    fn flush(&self) -> Answer<()> {
+    fn flush(&self) -> OpFuture<()> {
         refused()
     }
 
     fn emptied(&self, _: Databases) {}
 
-    fn copies(&self, _: RowId, _: usize, _: Databases, _: ReadLevel) -> Answer<ScanPage> {
+    fn copies(&self, _: RowId, _: usize, _: Databases, _: ReadLevel) -> OpFuture<ScanPage> {
         refused()
     }
 }

@@ -151,7 +151,7 @@ async fn live_rows(
     let step = coordinator.hub().scheduler().next_step(Job::Backup, 0, || backlog).await;
     let (limit, bytes_max) = (step.size(PAGE_KEYS), step.size(PAGE_BYTES));
     let scanned = match snapshot.is_dense.load(Ordering::Relaxed) {
-        true => coordinator.current_rows(from, from.partition, limit, database).await.ok(),
+        true => coordinator.engine.current_rows(from, from.partition, limit, database).await.ok(),
         false => None,
     };
     let CurrentPage { mut keys, next } = match scanned {
@@ -246,7 +246,7 @@ async fn scan_values(
         && let Some(&ListedKey { place: (last, _), .. }) = listed.last()
         && bytes < bytes_max
         && let Ok(page) =
-            coordinator.current_rows(RowId { partition, hash }, last, listed.len(), database).await
+            coordinator.engine.current_rows(RowId { partition, hash }, last, listed.len(), database).await
     {
         let scanned = Vec::from_iter(page.keys.into_iter().filter_map(|(key, row)| Some((key, row?))));
         let next = page.next.filter(|_| scanned.len() >= SCANNED_ROWS_MIN);

@@ -151,16 +151,8 @@ impl Coordinator {
                 let key = |StoredKey { database, name }| {
                     Key::new(database_from_wire(database).map_err(malformed)?, name).map_err(malformed)
                 };
-                neighbour
-                    .peer
-                    .client()
-                    .name_keys(request)
-                    .await?
-                    .into_inner()
-                    .keys
-                    .into_iter()
-                    .map(key)
-                    .collect()
+                let reply = neighbour.peer.client().name_keys(request).await?.into_inner();
+                reply.keys.into_iter().map(key).collect()
             };
             self.anywhere(id, here, there).await
         })
@@ -180,13 +172,8 @@ pub async fn serve_keys(shards: Option<Arc<Shards>>, request: ScanRequest) -> Re
     let from = RowId::try_from(from).map_err(malformed)?;
     let guard = enter(shards, from.partition).ok_or_else(|| failed(OpError::OtherShard))?;
     let page = guard.coordinator().keys_onward(from, limit, filter).await.map_err(failed)?;
-    Ok(ScanReply {
-        holes: Vec::new(),
-        damaged: Vec::new(),
-        keys: Some(keys_to_wire(page.keys.iter())),
-        next: page.next.map(Into::into),
-        rows: Vec::new(),
-    })
+    let keys = Some(keys_to_wire(page.keys.iter()));
+    Ok(ScanReply { keys, next: page.next.map(Into::into), ..ScanReply::default() })
 }
 
 /// Answers another frontend's request for the cached keys behind some hashes, which
