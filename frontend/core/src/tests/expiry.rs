@@ -147,7 +147,7 @@ pub(super) fn an_expired_version_is_not_collected_while_its_key_is_pinned_or_bei
         let row = write_and_outlive(&mut world);
         assert!(begin_collecting(&mut world, &row));
         match is_pinned {
-            true => world.cores[0].pin(key("k")),
+            true => world.cores[0].pins.pin(key("k")),
             false => drop(world.set(0, "k", "renewed")),
         }
         assert!(!finish_collecting(&mut world, &row) && !begin_collecting(&mut world, &row));

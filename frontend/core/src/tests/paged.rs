@@ -62,7 +62,7 @@ fn a_seal_puts_neither_a_pinned_key_nor_a_version_of_the_present_term() {
     world.run_all();
     let before = world.replicas[1].rows.clone();
     assert!(seal(&mut world, 0).is_ok());
-    world.with(1, |core| core.pin(key("k")));
+    world.with(1, |core| core.pins.pin(key("k")));
     assert_eq!(seal(&mut world, 1), Err(OpError::Busy(Busy::Key)));
     assert_eq!(world.replicas[1].rows, before);
 }

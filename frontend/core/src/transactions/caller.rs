@@ -17,7 +17,7 @@ pub(super) enum Caller {
 
 /// Fails an operation on one key that does not become a transaction.
 pub(super) fn refuse(cores: &mut impl Cores, op: Queued, error: OpError) {
-    cores.with(op.key.partition(), |core| core.finish_op(op, Err(error)));
+    cores.with(op.key.partition(), |core| op.finish(Err(error), &mut core.out));
 }
 
 impl Caller {
@@ -93,7 +93,7 @@ impl Caller {
                         Err(CommitError::Again) => Err(OpError::NotTaken),
                         Err(CommitError::Failed(error)) => Err(error),
                     };
-                    core.finish_op(*op, outcome);
+                    op.finish(outcome, &mut core.out);
                 });
             }
             (Self::Nobody, _) | (Self::Lock(_), Ok(_)) => {}

@@ -124,7 +124,7 @@ impl Entry {
             && !self.steps.is_recovered()
             && !self.has_failed()
             && cores.with(self.partition, |core| {
-                core.is_reachable(self.partition) && !core.has_parked(&self.key)
+                core.is_reachable(self.partition) && !core.pins.has_parked(&self.key)
             });
         if is_free && !self.satisfies(need, wall) && !self.is_working && self.steps.is_empty() {
             self.load_from_cache(cores, need);

@@ -43,7 +43,7 @@ impl Transactions {
                 continue;
             }
             if let Some(due) = self.overdue_by() {
-                cores.with(key.partition(), |core| core.expire_parked(&key, due));
+                cores.with(key.partition(), |core| core.pins.expire_parked(&key, due, &mut core.out));
             }
             self.barriers.park(key);
         }

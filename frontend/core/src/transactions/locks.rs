@@ -232,7 +232,7 @@ impl Locks {
     /// Queues the operations that are parked at a key, each as a transaction.
     pub(super) fn adopt_parked(&mut self, cores: &mut impl Cores, entries: &mut WorkingSet, at: EntryId) {
         let Entry { key, partition, .. } = &entries[at];
-        for op in cores.with(*partition, |core| core.take_parked(key)) {
+        for op in cores.with(*partition, |core| core.pins.take_parked(key)) {
             self.begin_single(cores, entries, at, op);
         }
     }

@@ -50,7 +50,7 @@ impl UnlockedRead<'_> {
             None => (cores.with(partition, |core| core.is_settled(key).then(|| core.peek(key, whole)))??, 0),
             Some(entry) => {
                 let is_current = self.locks.are_all_running(entry)
-                    && !cores.with(partition, |core| core.has_parked(key))
+                    && !cores.with(partition, |core| core.pins.has_parked(key))
                     && !self.has_renewable_field(entry);
                 (entry.loaded().filter(|_| is_current)?.clone(), entry.steps.changed_in())
             }

@@ -84,7 +84,7 @@ impl WorkingSet {
     pub(super) fn pin(&mut self, cores: &mut impl Cores, key: Key, now: Duration) -> EntryId {
         self.flushable += usize::from(key.database() == Database::ZERO);
         let entry = Box::new(Entry::new(key.clone(), now));
-        cores.with(entry.partition, |core| core.pin(key.clone()));
+        cores.with(entry.partition, |core| core.pins.pin(key.clone()));
         let (id, part) = (self.entries.insert(entry), self.part_of(&key));
         let earlier = self.index[part].insert(key, id);
         assert!(earlier.is_none(), "a key has one entry");
@@ -105,7 +105,7 @@ impl WorkingSet {
         let entry = &self[id];
         let is_used = entry.steps.named_in().is_some()
             || entry.is_working()
-            || keeps_writes && cores.with(entry.partition, |core| core.has_parked_write(&entry.key));
+            || keeps_writes && cores.with(entry.partition, |core| core.pins.has_parked_write(&entry.key));
         if !is_used && let Some(entry) = self.entries.remove(id) {
             assert!(entry.steps.is_empty(), "a key is unpinned only when its replicas have all its changes");
             self.flushable -= usize::from(entry.key.database() == Database::ZERO);

@@ -1,6 +1,5 @@
 //! The methods by which [transactions](crate::transactions) use a core.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,15 +7,11 @@ use tercet_common::{BodyId, Content, Key, PartitionId, Row, WorkerId};
 
 use super::Core;
 use crate::key_queue::Queued;
-use crate::op::{OpError, WriteOp, Written};
+use crate::op::{OpError, WriteOp};
 use crate::partition::Partition;
 use crate::{Replicas, WorkerIx};
 
 impl Core {
-    pub(crate) fn pin(&mut self, key: Key) {
-        self.pins.pin(key);
-    }
-
     /// Unpins a key, and starts the operations that were parked at it, in the order of their arrival.
     pub(crate) fn unpin(&mut self, key: &Key) {
         for mut op in self.pins.unpin(key) {
@@ -24,26 +19,6 @@ impl Core {
             op.deadline = op.deadline.max(self.clock.now() + self.tuning.replica_timeout);
             self.enqueue(op);
         }
-    }
-
-    pub(crate) fn has_parked(&self, key: &Key) -> bool {
-        self.pins.has_parked(key)
-    }
-
-    pub(crate) fn has_parked_write(&self, key: &Key) -> bool {
-        self.pins.has_parked_write(key)
-    }
-
-    pub(crate) fn take_parked(&mut self, key: &Key) -> VecDeque<Queued> {
-        self.pins.take_parked(key)
-    }
-
-    pub(crate) fn expire_parked(&mut self, key: &Key, due: Duration) {
-        self.pins.expire_parked(key, due, &mut self.out);
-    }
-
-    pub(crate) fn finish_op(&mut self, op: Queued, outcome: Result<Written, OpError>) {
-        op.finish(outcome, &mut self.out);
     }
 
     /// Starts a write on behalf of the transactions. Unlike other operations, it is not parked if its key is
