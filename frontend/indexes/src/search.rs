@@ -192,10 +192,7 @@ impl<'a> Documents<'a> {
         // This read needs no commit: any write that is not durable came after the snapshot, and is undone
         // below.
         let present = self.live.coordinator.lock(keys.to_vec(), Need::Whole, Intent::Peek).await;
-        let present = present.map_err(|error| match error {
-            OpError::NoQuorum { .. } | OpError::NotTaken | OpError::Uncertain => OpError::ReadUnavailable,
-            error => error,
-        })?;
+        let present = present.map_err(|error| tercet_runner::atomic::failure(error, true))?;
         if present.rows().contains(&None) {
             // A key that has just expired gets no tombstone here, and no older transaction may renew it afterwards.
             self.live.coordinator.observe_expiry();

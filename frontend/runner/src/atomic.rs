@@ -153,7 +153,9 @@ pub(super) fn commit_error(error: CommitError) -> OpError {
     }
 }
 
-pub(super) fn failure(error: OpError, only_reads: bool) -> Failure {
+/// Converts an error into a command's failure. If the command `only_reads`, an error that speaks of a write becomes
+/// [`OpError::ReadUnavailable`].
+pub fn failure(error: OpError, only_reads: bool) -> Failure {
     match error {
         OpError::NoQuorum { .. } | OpError::NotTaken | OpError::Uncertain if only_reads => {
             OpError::ReadUnavailable.into()
