@@ -233,7 +233,8 @@ impl<S: Transport> Connection<S> {
                 }
             }
             if self.is_done() {
-                ready!(self.poll_shutdown(cx));
+                // All output is flushed, so this cannot fail.
+                _ = ready!(Pin::new(&mut self.stream).poll_shutdown(cx));
                 if self.input_state != Input::Closed {
                     self.shut_down = Some(Instant::now() + LINGER);
                     continue;
@@ -495,8 +496,7 @@ impl<S: Transport> Connection<S> {
         match self.scanner.next(&mut self.input, &limits) {
             Ok(words) => words,
             Err(error) => {
-                self.dispatcher.reject(None, &mut self.moving, CommandError::text(error.to_string()));
-                self.close_input(Input::Broken);
+                self.refuse_input(CommandError::text(error.to_string()), Input::Broken);
                 None
             }
         }
@@ -524,12 +524,12 @@ impl<S: Transport> Connection<S> {
         let own = self.input.len() + self.scanner.held_bytes() + queued;
         if own > PARTIAL_BYTES_FREE {
             if gateway.is_input_full(own) {
-                return self.refuse_input(TOO_MUCH);
+                return self.refuse_input(CommandError::text(TOO_MUCH), Input::Broken);
             }
             if !self.headroom().allows(INPUT_COPIES * own) {
                 let since = short_since.unwrap_or_else(tokio::time::Instant::now);
                 if since.elapsed() >= MEMORY_WAIT_MAX {
-                    return self.refuse_input(OUT_OF_MEMORY);
+                    return self.refuse_input(CommandError::text(OUT_OF_MEMORY), Input::Broken);
                 }
                 self.short_since = Some(since);
                 self.intake.stop_waiting();
@@ -545,9 +545,7 @@ impl<S: Transport> Connection<S> {
                 false
             }
             Poll::Ready(Err(_)) => {
-                self.dispatcher.reject(None, &mut self.moving, CommandError::text(PIPELINE_TOO_LONG));
-                self.close_input(Input::Overflowed);
-                true
+                self.refuse_input(CommandError::text(PIPELINE_TOO_LONG), Input::Overflowed)
             }
             Poll::Ready(Ok(0)) => {
                 self.close_input(Input::Closed);
@@ -569,9 +567,9 @@ impl<S: Transport> Connection<S> {
 
     /// Drops the client's input to free its memory, and makes `error` the last reply. Returns true, since the input has
     /// ended.
-    fn refuse_input(&mut self, error: &'static str) -> bool {
-        self.dispatcher.reject(None, &mut self.moving, CommandError::text(error));
-        self.close_input(Input::Broken);
+    fn refuse_input(&mut self, error: CommandError, state: Input) -> bool {
+        self.dispatcher.reject(None, &mut self.moving, error);
+        self.close_input(state);
         true
     }
 
@@ -586,11 +584,6 @@ impl<S: Transport> Connection<S> {
             self.output.check_memory(&self.dispatcher.gateway.config.memory.headroom, cx)?;
         }
         Ok(sent > 0)
-    }
-
-    fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        // All output is flushed, so this cannot fail.
-        Pin::new(&mut self.stream).poll_shutdown(cx).map(|_| ())
     }
 
     /// Reads and discards input after the writing side was closed, so that the client can read the last error

@@ -79,8 +79,9 @@ pub enum ProtocolError {
     UnbalancedQuotes,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum State {
+    #[default]
     Start,
     BulkHeader,
     /// The scanner awaits the content of an argument of this many bytes.
@@ -89,7 +90,7 @@ enum State {
 
 /// An incremental parser that takes RESP arrays and inline commands off a client's input. It keeps
 /// its place within an incomplete command between reads.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Scanner {
     state: State,
     args: Vec<Bytes>,
@@ -104,19 +105,6 @@ pub struct Scanner {
     /// The size of the current command so far, in bytes: the announced length of each argument,
     /// plus its overhead.
     weight: usize,
-}
-
-impl Default for Scanner {
-    fn default() -> Self {
-        Self {
-            state: State::Start,
-            args: Vec::new(),
-            chunk: BytesMut::new(),
-            missing: 0,
-            searched: 0,
-            weight: 0,
-        }
-    }
 }
 
 impl Scanner {

@@ -111,16 +111,9 @@ pub async fn accept(listener: Listener, mut serve: impl FnMut(Stream, Peer)) {
                 accepted.increment(1);
                 match stream.tcp().set_keepalive(KEEPALIVE).and_then(|()| stream.tcp().local_addr()) {
                     Ok(local) => {
-                        let fd = stream.tcp().descriptor();
-                        serve(
-                            stream,
-                            Peer {
-                                remote: remote.to_string(),
-                                local: tercet_tls::canonical(local).to_string(),
-                                fd,
-                                ..Peer::default()
-                            },
-                        );
+                        let (remote, local) = (remote.to_string(), tercet_tls::canonical(local).to_string());
+                        let peer = Peer { remote, local, fd: stream.tcp().descriptor(), ..Peer::default() };
+                        serve(stream, peer);
                     }
                     Err(error) => tracing::debug!(%error, "client was gone before it was served"),
                 }

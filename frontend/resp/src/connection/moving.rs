@@ -138,14 +138,10 @@ impl<S: Transport> Connection<S> {
         let mut verdicts: VecDeque<_> = arrival.verdicts.into_iter().map(|verdict| (verdict, None)).collect();
         if let Some(receipts) = arrival.receipts.filter(|_| !arrival.ends.is_empty()) {
             let fenced = fence(&receipts, &gateway).await;
-            let command_outcomes = fenced
-                .and_then(|fenced| receipts.command_outcomes(fenced, &arrival.ends))
-                .unwrap_or_default();
-            verdicts
-                .iter_mut()
-                .rev()
-                .zip(command_outcomes.into_iter().rev())
-                .for_each(|((_, slot), command_outcome)| *slot = Some(command_outcome));
+            let outcomes = fenced.and_then(|fenced| receipts.command_outcomes(fenced, &arrival.ends));
+            for ((_, slot), outcome) in verdicts.iter_mut().rev().zip(outcomes.into_iter().flatten().rev()) {
+                *slot = Some(outcome);
+            }
         }
         this.moving = Moving { is_movable: true, verdicts, ..Moving::default() };
         Some(this)
