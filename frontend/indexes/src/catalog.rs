@@ -121,11 +121,8 @@ impl Catalog {
 /// Parses the arguments of FT.CREATE into a definition, or returns `None` if they are invalid. This is the reverse
 /// of [`Definition::arguments`].
 pub(crate) fn definition_of(arguments: &[Bytes]) -> Option<Definition> {
-    if let Ok(Request::Create(definition)) = Request::parse("ft.create", arguments) {
-        Some(definition)
-    } else {
-        None
-    }
+    let Ok(Request::Create(definition)) = Request::parse("ft.create", arguments) else { return None };
+    Some(definition)
 }
 
 /// Returns the hash slot that all keys of an index are in. Fails unless its prefixes share one hash tag, which an

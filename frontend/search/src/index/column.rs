@@ -70,11 +70,8 @@ impl Column {
             }
             Content::Missing | Content::Null | Content::Invalid => {}
         }
-        set_member(
-            &mut self.present,
-            document,
-            !matches!(value.content, Content::Missing | Content::Invalid),
-        );
+        let is_present = !matches!(value.content, Content::Missing | Content::Invalid);
+        set_member(&mut self.present, document, is_present);
         set_member(&mut self.invalid, document, matches!(value.content, Content::Invalid));
         self.expiries.set(document, value.expires_at.as_slice());
         if self.originals.get(document) != value.original.as_ref() {

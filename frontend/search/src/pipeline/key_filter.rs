@@ -47,16 +47,12 @@ impl KeyFilter {
         let expression = Expression::parse(text, &Selection::default(), &mut slot)?;
         check_limit(names.len(), INPUTS_MAX, "fields")?;
         let input = |name: &Bytes| {
-            Ok(match schema.find(name).map(|at| &schema.fields[at]) {
-                Some(field) => Input::Field {
-                    location: field.location.clone(),
-                    is_numeric: matches!(field.kind, Kind::Numeric),
-                },
-                None if name == "__key" => Input::Key,
-                None => {
-                    Input::Field { location: Location::parse(name, schema.data_type)?, is_numeric: false }
-                }
-            })
+            let (location, is_numeric) = match schema.find(name).map(|at| &schema.fields[at]) {
+                Some(field) => (field.location.clone(), matches!(field.kind, Kind::Numeric)),
+                None if name == "__key" => return Ok(Input::Key),
+                None => (Location::parse(name, schema.data_type)?, false),
+            };
+            Ok(Input::Field { location, is_numeric })
         };
         Ok(Self { expression, inputs: names.iter().map(input).collect::<Result<_>>()? })
     }

@@ -33,12 +33,9 @@ impl Query {
         let mut names = schema.fields[first..].iter().flat_map(|field| [&field.name, &field.identifier]);
         names.any(|name| tokens(name).all(|token| used.contains(token)))
             || [&selection.text].into_iter().chain(filter).any(|text| {
-                let parsed = query::parse(
-                    text,
-                    schema,
-                    selection,
-                    &mut Budget::new(&mut || false, 0, PARSED_BYTES_MAX),
-                );
+                let mut never_stop = || false;
+                let budget = &mut Budget::new(&mut never_stop, 0, PARSED_BYTES_MAX);
+                let parsed = query::parse(text, schema, selection, budget);
                 parsed.ok().is_none_or(|parsed| parsed.seeks_words_from(first))
             })
     }

@@ -13,6 +13,7 @@ use crate::words::{Words, keyword};
 /// The number of results that a search returns if it has no LIMIT.
 pub(super) const COUNT_DEFAULT: usize = 10;
 
+#[derive(Default)]
 pub(crate) struct Search {
     /// The fields that the reply shows of each document: `None` for the whole document, and an empty list for
     /// only its key.
@@ -40,15 +41,7 @@ pub(crate) struct Projection {
 }
 
 pub(super) fn parse(mut selection: Selection, words: &mut Words) -> Result<QueryKind> {
-    let mut search = Search {
-        returned: None,
-        sort_by: None,
-        page: 0..COUNT_DEFAULT,
-        with_scores: false,
-        with_payloads: false,
-        with_sort_keys: false,
-        highlight: None,
-    };
+    let mut search = Search { page: 0..COUNT_DEFAULT, ..Search::default() };
     let mut has_content = true;
     while let Some(word) = words.next() {
         match &keyword(word)[..] {
