@@ -91,7 +91,7 @@ fn head(reply: &Reply, version: Version, out: &mut BytesMut) {
     match reply {
         Reply::Simple(text) => resp2_frame(&Resp2Frame::SimpleString(text.as_bytes()), out),
         Reply::Error(text) => error(text, out),
-        Reply::Integer(n) => integer(b':', *n, out),
+        Reply::Integer(n) => integer(*n, out),
         Reply::Bulk(bytes) => bulk(bytes, out),
         Reply::Null if version == Version::Resp2 => out.put_slice(b"$-1\r\n"),
         Reply::NullArray if version == Version::Resp2 => out.put_slice(b"*-1\r\n"),
@@ -113,7 +113,7 @@ fn head(reply: &Reply, version: Version, out: &mut BytesMut) {
         }
         Reply::Double(value) if version == Version::Resp2 => bulk(double::format(*value).as_bytes(), out),
         Reply::Double(value) => line(b',', double::format(*value).as_bytes(), out),
-        Reply::Boolean(value) if version == Version::Resp2 => integer(b':', (*value).into(), out),
+        Reply::Boolean(value) if version == Version::Resp2 => integer((*value).into(), out),
         Reply::Boolean(value) => line(b'#', if *value { b"t" } else { b"f" }, out),
         Reply::Verbatim(text) if version == Version::Resp2 => bulk(text, out),
         Reply::Verbatim(text) => {
@@ -141,12 +141,10 @@ pub fn encode_push_of_strings(items: &[&[u8]], version: Version, out: &mut Bytes
 /// Appends an error reply, which is the same in RESP2 and RESP3. The text may quote a client's input, so any CR or
 /// LF in it is replaced by a space here.
 pub(crate) fn error(text: &str, out: &mut BytesMut) {
-    let clean = if text.contains(['\r', '\n']) {
-        std::borrow::Cow::Owned(text.replace(['\r', '\n'], " "))
-    } else {
-        text.into()
-    };
-    resp2_frame(&Resp2Frame::Error(&clean), out);
+    match text.contains(['\r', '\n']) {
+        true => resp2_frame(&Resp2Frame::Error(&text.replace(['\r', '\n'], " ")), out),
+        false => resp2_frame(&Resp2Frame::Error(text), out),
+    }
 }
 
 /// Appends a RESP2 frame through `redis-protocol`. That crate only estimates the room that a frame needs, so the
@@ -187,8 +185,8 @@ fn line(kind: u8, text: &[u8], out: &mut BytesMut) {
     out.put_slice(b"\r\n");
 }
 
-fn integer(kind: u8, n: i64, out: &mut BytesMut) {
-    line(kind, itoa::Buffer::new().format(n).as_bytes(), out);
+fn integer(n: i64, out: &mut BytesMut) {
+    line(b':', itoa::Buffer::new().format(n).as_bytes(), out);
 }
 
 fn length(kind: u8, n: usize, out: &mut BytesMut) {

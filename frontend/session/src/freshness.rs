@@ -202,12 +202,8 @@ impl Confirmation {
             return Poll::Ready(());
         }
         let arrived_at = *self.arrived_at.get_or_insert_with(Instant::now);
-        let polled = self.since(
-            cx,
-            gateway,
-            cached,
-            if demand == Demand::Exact { arrived_at } else { arrived_at - LEASE },
-        );
+        let since = if demand == Demand::Exact { arrived_at } else { arrived_at - LEASE };
+        let polled = self.since(cx, gateway, cached, since);
         if let Some(check) = self.under_way.take_if(|_| demand == Demand::IfPossible) {
             self.under_way =
                 Some(Pending::later(tokio::time::timeout(DIAGNOSTIC_WAIT, check).map(|_| Ok(Reply::OK))));

@@ -236,11 +236,8 @@ impl Gateway {
     /// Updates the total of [`Self::partial_bytes`] for one client, whose incomplete commands took
     /// `before` bytes and take `after` bytes.
     pub fn change_partial_bytes(&self, before: usize, after: usize) {
-        if after >= before {
-            self.partial_bytes.fetch_add(after - before, Ordering::Relaxed);
-        } else {
-            self.partial_bytes.fetch_sub(before - after, Ordering::Relaxed);
-        }
+        // The addition wraps around, so it subtracts if `after` is the smaller.
+        self.partial_bytes.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
     }
 
     /// Whether to log a warning about an HTTP request on the RESP port. As in Redis, it returns `true` at most once

@@ -41,11 +41,6 @@ pub(super) fn redacted(entry: &Entry, words: &[Bytes]) -> Option<Vec<Bytes>> {
     })?;
     let is_marker = |word: &Bytes| markers.iter().any(|marker| word.eq_ignore_ascii_case(marker.as_bytes()));
     let is_secret = |at: usize| words[at.saturating_sub(count)..at].iter().any(is_marker);
-    Some(
-        words
-            .iter()
-            .enumerate()
-            .map(|(at, word)| if is_secret(at) { REDACTED } else { word.clone() })
-            .collect(),
-    )
+    let shown = |at: usize| if is_secret(at) { REDACTED } else { words[at].clone() };
+    Some((0..words.len()).map(shown).collect())
 }

@@ -212,22 +212,18 @@ impl Pipeline {
             _ => None,
         };
         let Some(slot) = self.slots.pop_front() else { return Poll::Ready(None) };
-        self.release(&slot);
-        let answer = match (polled, slot.answer) {
-            (Some(answer), _) => answer,
-            (None, Err(failure)) => Err(failure),
-            (None, Ok(_)) => unreachable!("what was started was polled above"),
-        };
-        Poll::Ready(Some((slot.call, answer)))
-    }
-
-    fn release(&mut self, slot: &Slot) {
         self.bytes -= slot.weight;
         match &slot.footprint {
             Footprint::Barrier => self.barrier = false,
             Footprint::Read => self.read_count -= 1,
             Footprint::Named | Footprint::Any => {}
         }
+        let answer = match (polled, slot.answer) {
+            (Some(answer), _) => answer,
+            (None, Err(failure)) => Err(failure),
+            (None, Ok(_)) => unreachable!("what was started was polled above"),
+        };
+        Poll::Ready(Some((slot.call, answer)))
     }
 
     /// Adjusts the window of commands in flight to the size of a reply, in bytes: a small reply

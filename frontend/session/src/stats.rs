@@ -136,9 +136,8 @@ pub struct Stats {
 /// before.
 struct Rate {
     at: Instant,
-    processed: u64,
-    bytes_in: u64,
-    bytes_out: u64,
+    /// The commands processed, the bytes read and the bytes written until then.
+    totals: [u64; 3],
     rates: Rates,
 }
 
@@ -152,7 +151,6 @@ pub struct Rates {
 
 impl Stats {
     pub fn new(table: &CommandTable) -> Self {
-        let zero = Rates::default();
         Self {
             commands: table.entries().iter().map(|_| CommandStats::default()).collect(),
             unknown: CommandStats::default(),
@@ -166,13 +164,7 @@ impl Stats {
             misses: AtomicU64::new(0),
             errors: AtomicU64::new(0),
             by_prefix: Mutex::default(),
-            rate: Mutex::new(Rate {
-                at: Instant::now(),
-                processed: 0,
-                bytes_in: 0,
-                bytes_out: 0,
-                rates: zero,
-            }),
+            rate: Mutex::new(Rate { at: Instant::now(), totals: [0; 3], rates: Rates::default() }),
             client_bytes_in: metrics::CLIENT_BYTES.counter(&["resp", "in"]),
             client_bytes_out: metrics::CLIENT_BYTES.counter(&["resp", "out"]),
         }
@@ -247,16 +239,11 @@ impl Stats {
         self.replies.sample();
         let mut last = self.rate.lock();
         let seconds = now.saturating_duration_since(last.at).as_secs_f64().max(0.001);
-        let processed = self.processed.load(Ordering::Relaxed);
-        let (bytes_in, bytes_out) =
-            (self.bytes_in.load(Ordering::Relaxed), self.bytes_out.load(Ordering::Relaxed));
-        let rate = |new: u64, old: u64| new.saturating_sub(old) as f64 / seconds;
-        let rates = Rates {
-            ops: rate(processed, last.processed),
-            bytes_in: rate(bytes_in, last.bytes_in),
-            bytes_out: rate(bytes_out, last.bytes_out),
-        };
-        *last = Rate { at: now, processed, bytes_in, bytes_out, rates };
+        let totals =
+            [&self.processed, &self.bytes_in, &self.bytes_out].map(|total| total.load(Ordering::Relaxed));
+        let [ops, bytes_in, bytes_out] =
+            std::array::from_fn(|at| totals[at].saturating_sub(last.totals[at]) as f64 / seconds);
+        *last = Rate { at: now, totals, rates: Rates { ops, bytes_in, bytes_out } };
     }
 
     pub fn rates(&self) -> Rates {

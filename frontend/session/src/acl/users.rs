@@ -195,12 +195,8 @@ impl Users {
             let edited = tercet_runner::offload(move || {
                 let mut users = this.decode(document.bytes.as_deref())?;
                 let output = edit(&mut users)?;
-                Ok::<_, CommandError>((
-                    document,
-                    format::encode(&users, this.setting.read().as_deref()),
-                    users,
-                    output,
-                ))
+                let text = format::encode(&users, this.setting.read().as_deref());
+                Ok::<_, CommandError>((document, text, users, output))
             });
             let (document, text, users, output) = edited.await??;
             if document.replace(&self.coordinator, text.clone()).await? {

@@ -173,9 +173,7 @@ impl Dispatcher {
         let functions =
             commands_of(&self.session, attempt.entry, words).any(|(entry, _)| uses_functions(entry));
         for cached in [Cached::Users].into_iter().chain(functions.then_some(Cached::Functions)) {
-            if confirmation.since(cx, &self.gateway, cached, hold.guard.shard.serving_since).is_pending() {
-                return Err(Stop::Wait);
-            }
+            or_wait(confirmation.since(cx, &self.gateway, cached, hold.guard.shard.serving_since))?;
         }
         Ok(())
     }

@@ -74,13 +74,8 @@ impl Running {
         if self.busy.load(Relaxed) == 0 {
             return None;
         }
-        let command = match self
-            .runs
-            .lock()
-            .iter()
-            .find(|run| run.is_busy.load(Relaxed) && in_the_way(&run.keys.lock()))?
-            .kind
-        {
+        let is_blocking = |run: &&Arc<Run>| run.is_busy.load(Relaxed) && in_the_way(&run.keys.lock());
+        let command = match self.runs.lock().iter().find(is_blocking)?.kind {
             Kind::Script => "SCRIPT",
             Kind::Function => "FUNCTION",
         };
