@@ -42,6 +42,7 @@ const SITE_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// source allows it. From another Tercet, --follow makes an empty or demoted cluster a second site,
 /// which takes no writes until `tercet promote`.
 #[derive(clap::Args, Debug)]
+#[allow(rustdoc::broken_intra_doc_links)] // The comments are the text of --help.
 pub struct ImportArgs {
     /// redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE] (rediss:// for TLS); a Unix socket, by its path
     /// or as unix://[USER:PASSWORD@]PATH[?db=DATABASE]; an RDB, AOF or JSON lines file, which may be

@@ -13,7 +13,7 @@ use tercet_coordinator::status::describe_key;
 use tercet_coordinator::{Change, Coordinator};
 
 /// Builds a call's view of one of its keys from the key's row. `bytes` is the part of a large string that the
-/// call needs, if it has been fetched: see [`slice`].
+/// call needs, if it has been fetched: see [`slice()`].
 pub(super) fn slot(used: &KeyUse, row: Option<&Row>, bytes: Option<&Bytes>) -> Result<Slot, CommandError> {
     let key = used.key.clone();
     let Some((row, outline)) = row.and_then(|row| Some((row, outline(row)?))) else {

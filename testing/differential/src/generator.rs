@@ -1,4 +1,4 @@
-//! Generates random commands from the [grammar](crate::grammar). It fills each slot of a line with an argument from a
+//! Generates random commands from the [grammar]. It fills each slot of a line with an argument from a
 //! small pool, so that commands meet each other's keys and values, and sometimes adds a deliberate mistake.
 
 use rand::rngs::StdRng;

@@ -1,7 +1,7 @@
 //! HyperLogLog: about how many different elements a key has seen, in at most 12 KB and with a
 //! standard error of 0.81 %.
 //!
-//! The value is a string in Redis's own bytes ([`sketch`]), so it can be read, dumped and copied as
+//! The value is a string in Redis's own bytes ([`mod@sketch`]), so it can be read, dumped and copied as
 //! any string, and Redis and Tercet count the same.
 
 mod add;

@@ -10,7 +10,7 @@
 //!
 //! Redis has had many ways to write each type of value. All that Redis up to 8.8 and Valkey up
 //! to 9.1 write are read ([`read`]), and those of KeyDB and Dragonfly ([`forks`]); the plainest is written
-//! ([`write`]), which the most versions read. The format is described in "RDB file format" (rdb.fnordig.de) and by Redis's `rdb.h`.
+//! ([`mod@write`]), which the most versions read. The format is described in "RDB file format" (rdb.fnordig.de) and by Redis's `rdb.h`.
 
 mod bloom;
 mod cbor;

@@ -160,7 +160,7 @@ impl Renumbered {
         ))
     }
 
-    /// See [`super::engine::Listings::current_rows`].
+    /// See [`crate::engine::Listings::current_rows`].
     pub(crate) fn current_rows(
         &self,
         from: RowId,

@@ -1,7 +1,7 @@
 //! Schedules with several shards, which the real reconciler of `frontend/src/lifecycle` places.
 //!
 //! A process has several places in the list of frontends. Its [`host`] has the ring manager, and no core.
-//! Each tenure that it has [`held`] has a place of its own with a core, a log and links, like the real
+//! Each tenure that it has [`tenure`] has a place of its own with a core, a log and links, like the real
 //! `Cluster`. Hosts know each other only from [`reports`].
 //!
 //! Shards divide the few partitions of a schedule among them, because tables of 1,024 rows are slow.
