@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use tercet_common::damage::PieceCopies;
 use tercet_common::value::Open;
-use tercet_common::{Body, Content, Key, Piece, Refusal, ReplicaRequest, Row};
+use tercet_common::{Body, Content, DataType, Key, Piece, Refusal, ReplicaRequest, Row};
 use tercet_core::op::OpError;
 use tercet_core::{Completion, Group, Lacking, Moved, Payload, Transfer, WorkerIx};
 use tercet_worker::engine::verify;
@@ -107,16 +107,18 @@ impl World {
             match self.fetch(frontend, &found.row.key, body) {
                 Moved::Done(bytes) => {
                     let row = Arc::make_mut(&mut found.row);
-                    let open =
-                        row.content.data_type().and_then(|data_type| Open::decode(data_type, &bytes).ok());
-                    row.content = match open {
-                        Some(open) => {
-                            Content::Open { open: Arc::new(open), expires_at: row.content.expires_at() }
-                        }
-                        None => row.content.with_bytes(bytes),
-                    };
-                    let row = row.clone();
-                    self.with_core(frontend, |core| core.keep_fetched(&row));
+                    // As in the real shell, only a collection is decoded, and only a string is offered to the cache.
+                    let collection =
+                        row.content.data_type().filter(|data_type| *data_type != DataType::String);
+                    if let Some(open) = collection.and_then(|data_type| Open::decode(data_type, &bytes).ok())
+                    {
+                        row.content =
+                            Content::Open { open: Arc::new(open), expires_at: row.content.expires_at() };
+                    } else {
+                        row.content = row.content.with_bytes(bytes);
+                        let row = row.clone();
+                        self.with_core(frontend, |core| core.keep_fetched(&row));
+                    }
                 }
                 _ => *result = Err(OpError::ReadUnavailable),
             }
