@@ -213,7 +213,7 @@ pub enum Refusal {
     #[error("the value's bytes are not here")]
     NoBody,
     /// The row that the request would read or replace is damaged.
-    #[error("the stored row is damaged")]
+    #[error("the stored copy is damaged")]
     Damaged,
     /// The request [copies](ReplicaRequest::copies) rows, and the worker's disk has no room for them.
     #[error("the worker's disk has no room for copies")]

@@ -53,7 +53,7 @@ pub(crate) enum Command {
     /// Run a whole cluster on this machine (the default)
     #[command(
         long_about = "Runs a whole cluster on this machine: workers, a private PostgreSQL for each, and a frontend. \
-                      Every part is a process of its own, so that it can be killed: see `tercet node`.\n\nIt uses \
+                      Each is a process of its own, so that it can be killed: see `tercet node`.\n\nIt uses \
                       PostgreSQL 15 or newer from this machine. If there is none, it downloads one into the data \
                       directory. As root, PostgreSQL runs as the user `postgres` or `nobody`, because it refuses to \
                       run as root.\n\nThe settings of frontends and workers can be given as TERCET_… variables, or \
@@ -75,9 +75,9 @@ Examples:
   maxmemory = \"10GiB\""
     )]
     Up(Box<UpArgs>),
-    /// List, stop, kill, start, add or remove parts of the cluster that `tercet up` runs
+    /// List, stop, kill, start, add or remove the processes that `tercet up` runs
     #[command(after_long_help = "\
-Parts are w1, w2, … (workers), w1-db, w2-db, … (the workers' PostgreSQLs) and frontend, frontend2, …
+Their names are w1, w2, … (workers), w1-db, w2-db, … (the workers' PostgreSQLs) and frontend, frontend2, …
 
 Examples:
   tercet node list

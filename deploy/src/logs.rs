@@ -16,16 +16,16 @@ const POLL: Duration = Duration::from_millis(200);
 /// The length in bytes at which a line is broken.
 const LINE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Show the logs of the parts that `tercet up` runs
+/// Show the logs of the processes that `tercet up` runs
 #[derive(clap::Args, Debug)]
 #[command(after_long_help = "\
 Examples:
-  tercet logs                  the last lines of all parts, in the order of time
+  tercet logs                  the last lines of all logs, in the order of time
   tercet logs w2 w2-db -n 20   those of a worker and its PostgreSQL
   tercet logs -f frontend      keep printing new lines, until Ctrl-C")]
 pub(crate) struct LogsArgs {
-    /// The parts, such as w1, w1-db or frontend [default: all]
-    #[arg(value_name = "PART")]
+    /// The processes, such as w1, w1-db or frontend [default: all]
+    #[arg(value_name = "PROCESS")]
     parts: Vec<String>,
     /// How many of the last lines to show
     #[arg(long, short = 'n', visible_alias = "tail", value_name = "N", default_value_t = 100)]

@@ -25,13 +25,13 @@ pub(crate) struct NodeArgs {
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum NodeAction {
-    /// Show the parts and their states
+    /// Show the processes and their states
     List(PlaceArgs),
-    /// Stop a part gracefully, with SIGTERM or with PostgreSQL's fast shutdown
+    /// Stop a process gracefully, with SIGTERM or with PostgreSQL's fast shutdown
     Stop(NodeTarget),
-    /// Kill a part (SIGKILL)
+    /// Kill a process (SIGKILL)
     Kill(NodeTarget),
-    /// Start a part that is stopped, killed or has exited
+    /// Start a process that is stopped, killed or has exited
     Start(NodeTarget),
     /// Add a worker with a PostgreSQL of its own; it joins the ring and gets its share of the data
     Add(PlaceArgs),
@@ -59,7 +59,7 @@ pub(crate) enum NodeAction {
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct NodeTarget {
-    /// The part's name, such as w1, w1-db or frontend
+    /// The process's name, such as w1, w1-db or frontend
     pub(crate) id: String,
     #[command(flatten)]
     pub(crate) place: PlaceArgs,

@@ -198,7 +198,7 @@ fn standbys(status: &ClusterStatus) -> String {
 fn change(status: &ClusterStatus) -> String {
     match (&status.ring.change, &status.ring.waiting) {
         (Some(change), _) => format!(
-            "{}: {} of {} partitions copied, {} rows, {:.1} MB, for {}",
+            "{}: {} of {} partitions copied, {} keys and pages, {:.1} MB, for {}",
             change.what,
             change.copied,
             change.copies,
@@ -281,7 +281,7 @@ mod tests {
             "keys      4 (2.00 kB)",
             "DEAD",
             "gone",
-            "w2 goes out: 12 of 768 partitions copied, 345 rows, 2.5 MB, for 4 s",
+            "w2 goes out: 12 of 768 partitions copied, 345 keys and pages, 2.5 MB, for 4 s",
             "8 keys to repair, 9 partitions to check; not all",
             "one more failure costs 10 partitions: they would be unavailable if w1 failed",
         ] {

@@ -32,7 +32,7 @@ fn for_command(word: &str) -> Option<String> {
     Some(match word {
         "start" | "run" | "serve" | "server" => "`tercet up` starts a cluster on this machine".to_owned(),
         "stop" | "down" => {
-            "Ctrl-C or SIGTERM stops `tercet up`, and `tercet node stop` stops one part".to_owned()
+            "Ctrl-C or SIGTERM stops `tercet up`, and `tercet node stop` stops one process".to_owned()
         }
         "add" | "kill" | "list" | "remove" | "replace" => format!("did you mean `tercet node {word}`?"),
         "version" => "did you mean `tercet --version`?".to_owned(),

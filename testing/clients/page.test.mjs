@@ -322,7 +322,7 @@ test("an open page follows failures", { skip: !CLUSTER_DIR && "CLUSTER_DIR is no
   node("kill", "w2");
   try {
     await shows(page, "#workers tr", /w2 MemberDown/);
-    await shows(page, "h1", "Serving, but a part has failed");
+    await shows(page, "h1", "Serving, but something has failed");
     await shows(page, "#tiles", /One more failure costs\s*1,024 partitions/);
     await shows(page, "#copies article", /w2 no answer/);
     assert.equal(await page.locator("#ring .down").count(), 3);

@@ -77,7 +77,7 @@ settings! {
         #[setting("readers", "N", default = "4", parse = connections)]
         pub readers: usize,
 
-        /// Size of the row cache; 0 turns it off [default: chosen from `memory-bytes`]
+        /// Size of the cache of stored keys; 0 turns it off [default: chosen from `memory-bytes`]
         #[setting("cache-bytes", "SIZE", parse = bytes)]
         /// The binary chooses the default from the memory. Tests and simulations get this constant.
         pub cache_bytes: usize = 256 * 1024 * 1024,

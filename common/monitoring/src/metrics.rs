@@ -174,16 +174,16 @@ metrics! {
     HEALING_OLDEST_COMPARE = Gauge "tercet_healing_oldest_compare_age_seconds" []
         "Age of the least recent comparison among all partitions.";
     COPIED_ROWS = Counter "tercet_copied_rows_total" ["result"]
-        "Rows in copies to new replicas, by result: sent, kept (already there), evicted (stale and deleted).";
-    COPIED_BYTES = Counter "tercet_copied_bytes_total" [] "Bytes of rows sent to new replicas.";
+        "Keys and pages in copies to new replicas, by result: sent, kept (already there), evicted (stale and deleted).";
+    COPIED_BYTES = Counter "tercet_copied_bytes_total" [] "Bytes sent to new replicas.";
     COMPARED_PARTITIONS = Counter "tercet_compared_partitions_total" ["result"]
         "Comparisons of all replicas of a partition, by result: equal, repaired.";
-    COMPARED_ROWS = Counter "tercet_compared_rows_total" [] "Rows covered by comparisons of whole partitions.";
+    COMPARED_ROWS = Counter "tercet_compared_rows_total" [] "Keys and pages in compared partitions.";
     COMPARED_STRETCHES = Counter "tercet_compared_stretches_total" []
-        "Key ranges read row by row because their checksums differed.";
+        "Key ranges read key by key because their checksums differed.";
     REPAIRED_ROWS = Counter "tercet_repaired_rows_total" ["result"]
-        "Repaired rows, by result: replicated (copied from a quorum), rewritten (no quorum had the version).";
-    REPAIRED_BYTES = Counter "tercet_repaired_bytes_total" [] "Bytes of rows sent to replicas that missed them.";
+        "Repaired keys and pages, by result: replicated (copied from a quorum), rewritten (no quorum had the version).";
+    REPAIRED_BYTES = Counter "tercet_repaired_bytes_total" [] "Bytes sent to replicas that missed them.";
     REPAIRED_FLUSHES = Counter "tercet_repaired_flushes_total" [] "Flushes sent to replicas that missed them.";
     JOURNAL_KEYS = Counter "tercet_journal_keys_total" [] "Keys that delta syncs found in the journals of peers.";
     COLLECTED_TOMBSTONES = Counter "tercet_collected_tombstones_total" [] "Tombstones deleted from all replicas.";
@@ -195,19 +195,19 @@ metrics! {
         "Time from a request's arrival to its reply.", SECONDS;
     WORKER_QUEUE = Gauge "tercet_worker_queued_requests" ["queue"] "Requests that wait for a commit or a read.";
     COMMIT_SECONDS = Histogram "tercet_postgres_commit_duration_seconds" [] "Time of one group commit.", SECONDS;
-    COMMIT_ROWS = Histogram "tercet_postgres_commit_rows" [] "Rows per group commit.", ITEMS;
+    COMMIT_ROWS = Histogram "tercet_postgres_commit_rows" [] "Keys and pages per group commit.", ITEMS;
     COMMITS = Counter "tercet_postgres_commits_total" ["outcome"] "Group commits by outcome (committed, aborted, unknown).";
-    REDO_ROWS = Gauge "tercet_postgres_redo_rows" [] "Committed rows that are in the redo log and not in the table yet.";
+    REDO_ROWS = Gauge "tercet_postgres_redo_rows" [] "Keys and pages in the redo log that are not in the table yet.";
     REDO_BYTES = Gauge "tercet_postgres_redo_bytes" [] "Length of the redo log that a restart would apply.";
-    REDO_APPLIED_ROWS = Counter "tercet_postgres_redo_applied_rows_total" [] "Rows that went from the redo log to the table.";
+    REDO_APPLIED_ROWS = Counter "tercet_postgres_redo_applied_rows_total" [] "Keys and pages moved from the redo log to the table.";
     POSTGRES_READ_SECONDS = Histogram "tercet_postgres_read_duration_seconds" [] "Time of one batch of cache misses.", SECONDS;
     POSTGRES_CONNECTED = Gauge "tercet_postgres_connected" [] "1 while the worker is connected to its database.";
     POSTGRES_RECONNECTS = Counter "tercet_postgres_reconnects_total" [] "Times the worker lost its database and connected again.";
     POOL_CONNECTIONS = Gauge "tercet_postgres_pool_connections" ["state"] "Connections of the pool, by state (idle, in_use).";
     POOL_WAIT_SECONDS = Histogram "tercet_postgres_pool_wait_seconds" [] "Time spent waiting for a pooled connection.", SECONDS;
-    CACHE_READS = Counter "tercet_worker_cache_reads_total" ["result"] "Row look-ups in the cache by result (hit, miss).";
-    CACHE_BYTES = Gauge "tercet_worker_cache_bytes" [] "Bytes of rows in the cache.";
-    CACHE_ROWS = Gauge "tercet_worker_cache_rows" [] "Rows in the cache.";
+    CACHE_READS = Counter "tercet_worker_cache_reads_total" ["result"] "Look-ups in the cache by result (hit, miss).";
+    CACHE_BYTES = Gauge "tercet_worker_cache_bytes" [] "Bytes in the cache.";
+    CACHE_ROWS = Gauge "tercet_worker_cache_rows" [] "Keys and pages in the cache.";
     JOURNAL_SEQ = Gauge "tercet_worker_journal_seq" [] "Last durable journal seq.";
     DISK_FREE_BYTES = Gauge "tercet_worker_disk_free_bytes" [] "Free bytes where PostgreSQL keeps its data or its write-ahead log, whichever has less, if the worker can see it.";
     DAMAGE_FOUND = Counter "tercet_worker_damage_found_total" ["kind"]

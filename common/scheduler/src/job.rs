@@ -55,10 +55,10 @@ jobs! {
     FieldSearch = "field-search", 0.25, 0.1, "Looks for hashes whose fields expire.";
     Scrub = "scrub", 0.125, 0.05, "Checks every stored byte against its checksum.";
     Comparison = "comparison", 0.125, 0.05, "Compares the copies of each partition, as a routine.";
-    RedoLog = "redo-log", 0.2, 0.1, "Moves rows from a worker's redo log to its table.";
-    Journal = "journal", 0.2, 0.1, "Deletes the oldest rows of a worker's journal.";
-    Purge = "purge", 0.2, 0.05, "Deletes the rows that a worker no longer needs.";
-    Vacuum = "vacuum", 0.5, 0.125, "Makes the room of a worker's deleted rows reusable.";
+    RedoLog = "redo-log", 0.2, 0.1, "Moves writes from a worker's redo log to its table.";
+    Journal = "journal", 0.2, 0.1, "Deletes the oldest entries of a worker's journal.";
+    Purge = "purge", 0.2, 0.05, "Deletes the data that a worker no longer needs.";
+    Vacuum = "vacuum", 0.5, 0.125, "Makes the room of a worker's deleted data reusable.";
 }
 
 impl Job {

@@ -17,7 +17,7 @@ tls:
   # frontend.settings: {tls-client-ca: /etc/tercet/tls/client-ca.crt}. Then Prometheus and
   # `kubectl exec … tercet status` use the tls.crt and tls.key of this Secret.
   operatorSecret: ""
-  # The same for mutual TLS between the parts, valid for *.NAME-frontend.NAMESPACE.svc and
+  # The same for mutual TLS between frontends and workers, valid for *.NAME-frontend.NAMESPACE.svc and
   # *.NAME-worker.NAMESPACE.svc.
   clusterSecret: ""
 
@@ -39,7 +39,7 @@ archive:
 # back with only its PostgreSQL. The steps are in docs/kubernetes.md.
 recovery: false
 
-# The parts listen on IPv4 and IPv6. Set this if the nodes' kernels have no IPv6 (ipv6.disable=1).
+# All processes listen on IPv4 and IPv6. Set this if the nodes' kernels have no IPv6 (ipv6.disable=1).
 ipv4Only: false
 
 service:

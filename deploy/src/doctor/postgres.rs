@@ -84,7 +84,7 @@ fn judge(report: &mut Report, subject: &str, found: &Inspection, memory: Option<
         let advice = "stop PostgreSQL and run `pg_checksums --enable`";
         report.warning(
             subject,
-            "without data checksums a damaged block or index can hide rows unnoticed",
+            "without data checksums a damaged block or index can hide keys unnoticed",
             advice,
         );
     }

@@ -31,7 +31,7 @@ pub(crate) fn port(report: &mut Report, setting: &str, address: SocketAddr) {
             report.warning(
                 "port",
                 format!("{address} is in use"),
-                &format!("unless this part is running, {advice}"),
+                &format!("unless Tercet itself uses it, {advice}"),
             );
         }
         Err(error) => report.problem("port", format!("cannot listen on {address}: {error}"), &advice),

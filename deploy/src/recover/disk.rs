@@ -245,7 +245,7 @@ impl Disk {
         match self.store.change(change).await {
             CommitOutcome::Committed { rows, .. } => {
                 let refused = rows.iter().find(|outcome| **outcome != RowOutcome::Stored);
-                ensure!(refused.is_none(), "{} has refused a row: {refused:?}", self.worker);
+                ensure!(refused.is_none(), "{} has refused a key: {refused:?}", self.worker);
                 Ok(())
             }
             CommitOutcome::Aborted(error) | CommitOutcome::Unknown(error) => self.named(Err(error)),

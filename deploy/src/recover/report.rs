@@ -69,7 +69,7 @@ impl Doubt {
             }
             Self::EarlierShard => {
                 "Keys whose changes in the logs of an earlier cluster's shards are left out, because the cluster that \
-                 was founded over its rows may have written them since"
+                 was founded over its data may have written them since"
             }
         }
     }
@@ -364,7 +364,7 @@ impl fmt::Display for Findings {
         if self.earlier_shards {
             writeln!(
                 f,
-                "This cluster was founded over the rows of one with shards, and has never served. The new cluster gets \
+                "This cluster was founded over the data of one with shards, and has never served. The new cluster gets \
                  {} shards, which replay their logs.",
                 self.shards
             )?;
@@ -381,7 +381,7 @@ impl fmt::Display for Findings {
             (
                 self.partitions_lost,
                 match self.ring_lost {
-                    true => "have no row here. They were empty, or THEIR KEYS ARE LOST",
+                    true => "have no key here. They were empty, or THEIR KEYS ARE LOST",
                     false => "have no replica here. THEIR KEYS ARE LOST, or go back to leftovers of any age",
                 },
             ),

@@ -176,7 +176,7 @@ pub(super) fn newest_config(disks: &[Disk]) -> anyhow::Result<Option<Arc<RingCon
         .filter(|disk| disk.config.is_some() || disk.has_data)
         .max_by_key(|disk| (disk.config.as_ref().map(|config| config.epoch), disk.last_epoch()))
         .context(
-            "these databases have neither rows nor a ring configuration, so there is no cluster to recover",
+            "these databases have neither data nor a ring configuration, so there is no cluster to recover",
         )?;
     // Incarnations are random too, so a disk without a configuration belongs with those that share a writer with it.
     let configured = disks.iter().filter(|disk| disk.config.is_some());

@@ -116,7 +116,11 @@ impl fmt::Display for Summary {
                 damage => writeln!(f, "{id}: {damage}")?,
             }
         }
-        write!(f, "{} rows in {} of {PARTITIONS} partitions checked: ", self.rows, self.partitions)?;
+        write!(
+            f,
+            "{} keys and pages in {} of {PARTITIONS} partitions checked: ",
+            self.rows, self.partitions
+        )?;
         f.write_str(match self.outcome {
             ScrubResult::Intact => "every copy is intact",
             ScrubResult::Repaired => "all damage is repaired; check those workers' disks and memory",

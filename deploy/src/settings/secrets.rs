@@ -30,7 +30,7 @@ impl Reader<'_> {
         if !listen.ip().is_loopback() && !has_secret {
             self.problem(format!(
                 "`listen` is {listen}, which other machines can reach: set `cluster-secret` (--cluster-secret-file, \
-                 TERCET_CLUSTER_SECRET_FILE) to the same text on every part"
+                 TERCET_CLUSTER_SECRET_FILE) to the same text on every frontend and worker"
             ));
         }
     }

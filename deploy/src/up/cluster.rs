@@ -260,7 +260,7 @@ impl Cluster {
                     self.progress.say(&call.tell(&news));
                 }
                 Some(outcome) = starts.join_next() => {
-                    let texts: Vec<String> = outcome.context("starting a part")?;
+                    let texts: Vec<String> = outcome.context("starting a process")?;
                     // Print only the unusual starts.
                     texts.iter().filter(|text| text.contains('(')).for_each(|text| self.progress.say(text));
                     if starts.is_empty() && deadline.is_none() {

@@ -150,7 +150,9 @@ async fn respond(request: Request, cluster: &impl Supervised) -> Answer {
             None => {
                 let ids: Vec<&str> = parts.iter().map(Handle::id).collect();
                 let shown: String = id.chars().take(80).collect();
-                Answer::Failed { error: format!("there is no part {shown:?}; there are {}", ids.join(", ")) }
+                Answer::Failed {
+                    error: format!("there is no process {shown:?}; there are {}", ids.join(", ")),
+                }
             }
             Some(part) => done(part.act(action).await.map_err(anyhow::Error::msg)),
         },

@@ -14,7 +14,7 @@ use crate::settings::{Reader, yes_no};
 
 #[derive(Args, Debug, Clone, Default)]
 pub(crate) struct TlsArgs {
-    /// Use TLS for clients and between the parts, with a private authority in the data directory
+    /// Use TLS for clients and within the cluster, with a private authority in the data directory
     #[arg(long, env = "TERCET_TLS", value_parser = clap::builder::BoolishValueParser::new())]
     tls: bool,
     /// Like --tls, and require client certificates

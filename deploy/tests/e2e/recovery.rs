@@ -229,7 +229,7 @@ async fn no_cluster_is_founded_over_rows_without_records_and_recover_saves_them(
     let names_rows = |status: &_| format!("{status:?}").contains("w1 and w2 and w3 have lost their ring");
     cluster.wait_for_status("it has noticed the rows", names_rows).await;
 
-    let report = machines.follow("The workers have rows, but no ring").await;
+    let report = machines.follow("The workers have data, but no ring").await;
     assert!(report.contains("The ring configuration is LOST"), "{report}");
     machines.expect(&[("EXISTS plain", 1), ("INCR counter", 2), ("DEL plain", 1)]).await;
 }

@@ -578,7 +578,7 @@ pub enum StoreError {
     #[error("{0}")]
     Refused(String),
     /// These rows, of those that [`Store::read`] was asked for, fail their checksums.
-    #[error("{} stored rows are damaged", .0.len())]
+    #[error("{} stored copies are damaged", .0.len())]
     Damaged(BTreeMap<RowId, Damage>),
     /// Files of the database or the worker's own records are damaged. The store is lost, and the next
     /// [`Store::open`] rebuilds it from what can be read.

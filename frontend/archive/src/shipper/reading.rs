@@ -18,7 +18,7 @@ pub type Change = (Key, Option<Redo>);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Unreadable(pub &'static str);
 
-const DAMAGED: Unreadable = Unreadable("a frame of the spool is damaged or deleted");
+const DAMAGED: Unreadable = Unreadable("some changes that the workers kept are damaged or deleted");
 
 /// Reads the spool's changes in order for one second site, and holds its position and its present frame.
 pub struct SpoolReader {

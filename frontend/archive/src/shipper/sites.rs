@@ -149,7 +149,9 @@ impl Shipper {
         let previous = index.tail;
         self.change_readers(|readers| match previous {
             Some(tail) => readers.end_epoch(tail),
-            None => readers.drop_all("an earlier release or another shard has written the spool"),
+            None => {
+                readers.drop_all("an earlier release or another shard has written to the backlog of changes")
+            }
         })
         .await;
         index.tail = previous.map(|tail| Tail { epoch: rand::random(), ..tail });

@@ -31,7 +31,7 @@ use crate::thin::{Framed, ThinFrame, ThinFramer};
 use crate::track::CLOCK_STEP_MAX_MS;
 
 const INDEX: &str = "index";
-const INDEX_TITLE: &str = "the index of the spool";
+const INDEX_TITLE: &str = "the index of the backlog of changes";
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// The number of spool frames that are written or read concurrently. It is small, because the transaction
 /// log's own batches wait behind these requests.
@@ -347,7 +347,7 @@ impl Shipper {
             match appended {
                 Some(Ok(next)) => *index = next,
                 Some(Err(error)) => self.drop_all(&mut index, &error.to_string()).await,
-                None => self.drop_all(&mut index, "a panic while changes were spooled").await,
+                None => self.drop_all(&mut index, "a panic while changes were added to the backlog").await,
             }
             self.drop_slow_sites(&index).await;
         }

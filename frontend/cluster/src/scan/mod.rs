@@ -193,7 +193,7 @@ fn page(reply: v1::ScanReply) -> Result<ScanPage, String> {
     let rows = reply.rows.into_iter().chain(reply.damaged).map(Row::try_from);
     let mut rows = rows.collect::<Result<Vec<_>, _>>().map_err(|e| e.to_string())?;
     if rows.iter().any(Row::is_damaged) {
-        return Err("a row fails its checksum".to_owned());
+        return Err("a copy fails its checksum".to_owned());
     }
     if has_damage {
         rows.retain(|row| next.is_none_or(|next| RowId::of(&row.key) < next));

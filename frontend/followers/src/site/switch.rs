@@ -158,7 +158,7 @@ impl Site {
         let place = timeout(SPOOL_TIMEOUT, adding).await.ok().and_then(Result::ok);
         if place.is_none() {
             tracing::warn!(
-                "the spool cannot be opened, so the demoted site will need a copy to follow this one"
+                "no changes can be kept for the demoted site, so it will need a copy to follow this one"
             );
         }
         place

@@ -53,7 +53,7 @@ const FRAMES_IN_FLIGHT_MAX: usize = 4;
 /// keep the hashes of all frames in flight if it drops the site.
 const SPOOL_FRAMES_MAX: u64 = 32;
 
-const DAMAGED_LAYOUT: Unreadable = Unreadable("the table of databases in the spool is damaged");
+const DAMAGED_LAYOUT: Unreadable = Unreadable("the table of databases in the backlog is damaged");
 
 /// Returns for how long writes gather after a round that ends with `step_bytes` to send, and has read `spool_bytes`.
 /// A round costs the source two commits at each replica whatever its size, so a busy source makes fewer. Large rounds
@@ -254,7 +254,7 @@ impl<'a> Feed<'a> {
             let offset = self.own.coordinator().hub().replication_offset().get();
             let moment = timeout(SPOOL_TIMEOUT, self.refresh()).await;
             let moment = moment.map_err(|_| {
-                Stop::Stream("this frontend cannot reach the spool, or an earlier write does not end")
+                Stop::Stream("this frontend cannot reach the backlog, or an earlier write does not end")
             })??;
             let read_before = self.reading.cursor().offset;
             self.send_changes(page).await?;
@@ -318,7 +318,7 @@ impl<'a> Feed<'a> {
             }
         };
         if self.end.stream != Some(self.place.stream) || !self.link.spool.is_kept(&self.link.identity) {
-            return Err(Stop::Stream("the spool no longer has the changes that the site lacks").into());
+            return Err(Stop::Stream("the workers no longer have the changes that the site lacks").into());
         }
         let others = self.link.spool.sites().into_iter().filter(|site| site.identity != self.link.identity);
         let earlier = std::mem::take(&mut self.place.siblings);
@@ -369,7 +369,7 @@ impl<'a> Feed<'a> {
         }
         match page {
             Some(page) if mutants::on(Mutant::PageAfterMark) => self.send_page(page).await,
-            Some(_) => Err(Unreadable("the watermark of a page has missed the spool").into()),
+            Some(_) => Err(Unreadable("the watermark of a page has missed the backlog").into()),
             None => Ok(()),
         }
     }

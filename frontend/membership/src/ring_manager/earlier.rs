@@ -51,7 +51,7 @@ impl RingManager {
         };
         config.has_majority(is_ahead).then(|| {
             format!(
-                "the stored cluster ({}) was founded over the rows of an earlier one; {WAY_OUT}",
+                "the stored cluster ({}) was founded over the data of an earlier one; {WAY_OUT}",
                 named(config.identity)
             )
         })

@@ -53,7 +53,7 @@ impl RingManager {
         let holders = Vec::from_iter(holders.map(|(id, _)| id.as_str()));
         (!holders.is_empty()).then(|| {
             format!(
-                "the rows on {} have lost their ring configuration, and no cluster is founded over them; unless a \
+                "the keys on {} have lost their ring configuration, and no cluster is founded over them; unless a \
                  missing worker has it, {WAY_OUT}{TAKE_BACK}",
                 holders.join(" and ")
             )

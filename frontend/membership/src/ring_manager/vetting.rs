@@ -32,7 +32,7 @@ pub enum Foreign {
     )]
     Diverged,
     #[error(
-        "it has rows but no ring configuration, and this cluster was founded without it: the rows may be the last \
+        "it has data but no ring configuration, and this cluster was founded without it: the data may be the last \
          copy of another cluster, which `tercet recover` can save"
     )]
     UnclaimedRows,

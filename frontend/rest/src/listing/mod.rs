@@ -111,7 +111,7 @@ fn one_page(page: ScanPage, limit: usize, source: &Source, format: Format) -> Re
     let mut body = Vec::new();
     format
         .whole(&page.rows, &mut body)
-        .map_err(|e| Problem::new(Kind::WorkerFailed, format!("a row could not be written: {e}")))?;
+        .map_err(|e| Problem::new(Kind::WorkerFailed, format!("a key could not be listed: {e}")))?;
     let mut response = body.into_response();
     if let Some(next) = page.next {
         let (cursor, id, name) = (cursor_text(next), path::encode_segment(&source.id), format.name());

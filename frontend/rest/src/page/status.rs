@@ -79,7 +79,7 @@ fn summary(out: &mut Html, status: &ClusterStatus) -> &'static str {
         Some(_) if status.epoch == 0 => ("warn", "Waiting for workers"),
         Some(_) if !status.ready => ("bad", "Keys are unavailable"),
         Some(Severity::Critical) => ("bad", "Needs attention now"),
-        Some(Severity::Problem) => ("warn", "Serving, but a part has failed"),
+        Some(Severity::Problem) => ("warn", "Serving, but something has failed"),
         Some(Severity::Warning) => ("warn", "Serving, with warnings"),
         None => ("good", "Healthy"),
     };

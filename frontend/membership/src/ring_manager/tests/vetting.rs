@@ -146,7 +146,7 @@ fn no_cluster_is_founded_over_rows_that_have_lost_their_configuration() {
         rig.wait();
         assert_eq!(rig.ring(), None);
         assert!(rig.registers.values().all(|register| *register == RegisterState::default()));
-        rig.names_recover(&format!("the rows on {} have lost their ring", with_rows.join(" and ")));
+        rig.names_recover(&format!("the keys on {} have lost their ring", with_rows.join(" and ")));
     }
 }
 
@@ -235,7 +235,7 @@ fn recover_is_named_if_an_earlier_release_has_founded_a_cluster_over_rows() {
         rig.members.register(beat, rig.now, UnixMillis(0)).unwrap();
     }
     rig.wait();
-    rig.names_recover("was founded over the rows of an earlier one");
+    rig.names_recover("was founded over the data of an earlier one");
 }
 
 /// The register of w1, as it would be after further decisions.

@@ -22,7 +22,7 @@ pub(super) static SWAPDB: Spec = Spec {
     summary: "Swaps two Redis databases.",
     since: "4.0.0",
     complexity: "O(1)",
-    notes: "No key moves, so in SQL rows keep their old number.",
+    notes: "No key moves, so SQL shows the old numbers.",
     subcommands: &[],
     run: Some(Handler::Data(run)),
 };
