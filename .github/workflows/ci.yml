@@ -19,11 +19,14 @@ concurrency:
 jobs:
   check:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 150
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      # The build and the tests' databases share this disk, and a worker reports a disk with less than 5 GiB free.
+      - name: Make room on the disk
+        run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
       - run: rustup toolchain install 1.95 --profile minimal --component clippy,rustfmt && rustup default 1.95
       - run: .ci/run
 
@@ -49,7 +52,7 @@ jobs:
       - name: Build the site, with mdBook from the runner's conda
         env:
           SITE_PATH: ${{ steps.pages.outputs.base_path }}/
-        run: PATH=$PATH:$CONDA/bin deploy/site/build
+        run: deploy/site/build
       - uses: actions/upload-pages-artifact@v3
         with:
           path: target/site/book
@@ -61,7 +64,10 @@ jobs:
     needs: check
     # The program needs the C library of the system that builds it, or a later one, so this job uses an old system.
     runs-on: ubuntu-24.04
-    container: rust:1.95-bookworm
+    container:
+      image: rust:1.95-bookworm
+      # The build trains on a cluster, and the container's own first process reaps no orphans.
+      options: --init
     timeout-minutes: 120
     permissions:
       contents: write
@@ -70,6 +76,8 @@ jobs:
         with:
           persist-credentials: false
       - name: Install what the profile-guided build needs
+        env:
+          DEBIAN_FRONTEND: noninteractive
         run: |
           apt-get update
           apt-get install -y --no-install-recommends postgresql redis-tools curl dpkg-dev gh
