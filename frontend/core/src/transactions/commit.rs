@@ -8,7 +8,6 @@ use tercet_common::mutants::{self, Mutant};
 use tercet_common::value::EDITS_BYTES_MAX;
 use tercet_common::{Content, Incarnation, Key, Row, RowId, UnixMillis};
 
-use super::earlier::WorkersKnowHolders;
 use super::expiry::expiry_of_deleted;
 use super::log::Log;
 use super::names::Names;
@@ -194,23 +193,17 @@ pub(super) struct Stager {
     limits: LogLimits,
     operations: Operations,
     last_part: u64,
-    holders: WorkersKnowHolders,
+    /// Whether all workers keep a body for its [`Holder`]. Otherwise a large value goes into a part.
+    has_holders: bool,
 }
 
 impl Stager {
     pub(super) fn new(me: Incarnation, names: Names, limits: LogLimits, operations: Operations) -> Self {
-        Self {
-            me,
-            names,
-            limits,
-            operations,
-            last_part: u64::MAX / 2,
-            holders: WorkersKnowHolders::default(),
-        }
+        Self { me, names, limits, operations, last_part: u64::MAX / 2, has_holders: false }
     }
 
-    pub(super) fn use_holders(&mut self, holders: WorkersKnowHolders) {
-        self.holders = holders;
+    pub(super) fn use_holders(&mut self, has_holders: bool) {
+        self.has_holders = has_holders;
     }
 
     /// Begins a commit of at least one change, and decides whether it goes through the log.
@@ -372,7 +365,9 @@ impl Stager {
 
     /// Returns the name of a new hidden row for a large value of `key`.
     fn holder_for(&mut self, cores: &mut impl Cores, key: &Key) -> Key {
-        let WorkersKnowHolders(true) = self.holders else { return self.next_part() };
+        if !self.has_holders {
+            return self.next_part();
+        }
         Holder { owner: RowId::of(key), body: cores.with(key.partition(), |core| core.next_body_id()) }.key()
     }
 

@@ -12,7 +12,7 @@ use super::recovery::{self, FoundLog, RecoveryAction};
 use super::steps::{LoggedStep, Work};
 use super::tap::{self, Switch, TappedChange};
 use super::working_set::EntryId;
-use super::{Cores, Transactions, earlier};
+use super::{Cores, Transactions};
 use crate::rare::Branch;
 
 impl Transactions {
@@ -157,7 +157,7 @@ impl Transactions {
 
     /// Brings the steps into the working set, as if they had just been committed, and has the log sealed.
     fn replay(&mut self, cores: &mut impl Cores, FoundLog { head, head_steps, batches }: FoundLog) {
-        let (after, encoded_steps) = (head.complete_after, earlier::steps_in_head(&head_steps));
+        let (after, encoded_steps) = (head.complete_after, crate::earlier::steps_in_head(&head_steps));
         self.checkpoints.start_at(head.first_segment);
         self.tap.recovered(after.is_some());
         head_steps.into_iter().for_each(|step| self.replay_record(cores, step, after, Position::default()));

@@ -1,4 +1,4 @@
-//! The exit markers that `tercet recover` or [release 0.1](super::earlier::AnnouncedExit) has left behind.
+//! The exit markers that `tercet recover` or [release 0.1](crate::earlier::AnnouncedExit) has left behind.
 //!
 //! A marker lies in its key's own partition, and says that the key's row is newer than some of its steps in the log.
 //! Recovery must not replay the steps that a marker voids. It writes one only to replace one that does not decode.
@@ -47,7 +47,7 @@ impl ExitMarker {
     pub(super) fn remaining<'a>(&self, steps: &'a [LoggedStep]) -> (&'a [LoggedStep], Option<Ballot>) {
         let (applied, unless) = match self.applying {
             _ if mutants::on(Mutant::ExitMarkerIgnored) => (None, None),
-            Some(exit) => super::earlier::applied_by(exit, self.applied, steps),
+            Some(exit) => crate::earlier::applied_by(exit, self.applied, steps.iter().map(|it| it.position)),
             None => (self.applied, None),
         };
         let remaining = &steps[steps.partition_point(|step| Some(step.position) <= applied)..];

@@ -49,7 +49,7 @@ pub(super) struct Log {
     /// Whether a quorum has stored the head that names this frontend's tenure.
     is_stored: bool,
     head: Head,
-    /// See [`super::earlier::steps_in_head`].
+    /// See [`crate::earlier::steps_in_head`].
     head_steps: Vec<u8>,
     head_put: Put,
     /// When the open batch got its first records, and the encoded records. `None` while no transaction waits for it.

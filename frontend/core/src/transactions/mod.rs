@@ -40,7 +40,6 @@ mod clock;
 mod closing;
 mod commit;
 mod durability;
-mod earlier;
 mod entry;
 mod execution;
 mod exit;
@@ -501,7 +500,7 @@ impl Transactions {
     /// Says whether all workers keep a body for its [holder](tercet_common::body::Holder). They are taken not to at the
     /// start.
     pub fn use_holders(&mut self, workers_know_them: bool) {
-        self.stager.use_holders(earlier::WorkersKnowHolders(workers_know_them));
+        self.stager.use_holders(workers_know_them);
     }
 
     /// Whether a transaction that has the key's lock could use its whole value without asking a worker.

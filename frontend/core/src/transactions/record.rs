@@ -95,7 +95,7 @@ pub struct Stored {
 pub(super) struct ExitMarker {
     /// The position up to which the key's steps are known to be applied.
     pub(super) applied: Option<Position>,
-    pub(super) applying: Option<super::earlier::AnnouncedExit>,
+    pub(super) applying: Option<crate::earlier::AnnouncedExit>,
 }
 
 impl Redo {
@@ -104,7 +104,7 @@ impl Redo {
         !matches!(self, Self::Edit { .. })
     }
 
-    pub(super) fn encode(&self, key: &Key, origin: Option<Position>, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, key: &Key, origin: Option<Position>, out: &mut Vec<u8>) {
         let mut data_type = None;
         let (action, expires_at) = match self {
             Self::Put(content) => match content.clone().packed() {

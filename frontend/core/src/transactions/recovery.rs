@@ -48,7 +48,7 @@ pub(super) enum RecoveryAction {
 pub(super) struct FoundLog {
     /// The predecessor's head, except that it seals all of `batches`.
     pub(super) head: Head,
-    /// The steps that the head has itself. See [`super::earlier::steps_in_head`].
+    /// The steps that the head has itself. See [`crate::earlier::steps_in_head`].
     pub(super) head_steps: Vec<Record>,
     /// The batches in order. The steps of a part stand ahead of the record that names it.
     pub(super) batches: Vec<Stored>,
