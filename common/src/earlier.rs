@@ -13,11 +13,9 @@
 //!                    └──────────────── b ────────────────┘
 //!                    └────────────────────────── c ──────────────────────────┘   what the row names
 //! ```
-//!
-//! Two branches stay in the private code that they belong to: `value/elements.rs` decodes the logs of format 2, and
-//! `value/members.rs` accepts the scan cursors of 0.5.0 and 0.6.0.
 
 use crate::body::{APART, INLINE_BYTES_MAX};
+use crate::encoding::{Damaged, Record, parse_records};
 use crate::{Ballot, Body, BodyId, Content, Incarnation, Row};
 
 /// The feature level of a worker that can leave up to [`crate::message::COUNT_EXCEPTIONS_MAX`] keys out of a count.
@@ -34,6 +32,19 @@ pub const KNOWS_HOLDERS: u32 = 12;
 const LOG: u64 = 1 << 61;
 /// Flag in [`BodyId::seq`], for format 2: the file was copied later to a worker that lacked the body.
 const COPY: u64 = 1 << 60;
+
+/// The first byte of a collection that format 2 has stored as a log. Puts and removals of elements follow it.
+pub(crate) const LOG_FORM: u8 = 2;
+
+/// Decodes a collection that format 2 has stored as a log. Bytes of any other form are damaged.
+pub(crate) fn records_of_log(bytes: &[u8]) -> Result<Vec<Record<'_>>, Damaged> {
+    parse_records(bytes.strip_prefix(&[LOG_FORM]).ok_or(Damaged)?)
+}
+
+/// Cuts a cursor of HSCAN, SSCAN or ZSCAN down to `bits`. Releases up to 0.6.0 give out whole hashes of 63 bits.
+pub(crate) fn member_cursor(cursor: u64, bits: u32) -> u64 {
+    if cursor >> bits == 0 { cursor } else { cursor >> (63 - bits) }
+}
 
 impl BodyId {
     /// Creates the id of a body that holds a collection as an append-only log, as format 2 has it. The frontend

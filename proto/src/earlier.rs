@@ -8,6 +8,21 @@ use tercet_ring::RingConfig;
 use crate::convert::WireError;
 use crate::{frontends, v1};
 
+/// The invalid id of the last member of a resharded configuration, which is part of stored format 6. Releases 0.5.0 and
+/// 0.6.0 demand that member. Those before 0.3.0 refuse and log it, and would otherwise ignore the shards' logs. It stays
+/// after a merge, because a worker that dropped the record of the last resharding could never vote for the proposal.
+pub(crate) const NOTICE: &str = "this cluster has had shards, which need a newer release of Tercet";
+
+/// Appends the [`NOTICE`] to a configuration that has been resharded.
+pub(crate) fn insert_notice(wire: &mut v1::RingConfiguration) {
+    wire.members.extend(wire.resharding.map(|_| v1::RingMember { id: NOTICE.into(), ..Default::default() }));
+}
+
+/// Removes the [`NOTICE`] from a configuration that has been resharded. Returns `None` if it is missing there.
+pub(crate) fn take_notice(wire: &mut v1::RingConfiguration) -> Option<()> {
+    wire.resharding.map_or(Some(()), |_| wire.members.pop_if(|member| member.id == NOTICE).map(drop))
+}
+
 /// Returns an empty report with the flag that a leader of 0.5.0 or 0.6.0 waits for before it gives its cluster an
 /// identity.
 pub fn blank_report() -> frontends::Report {

@@ -1,11 +1,5 @@
 //! Encodes the shards of a ring configuration on the wire. A single shard travels as a pseudo-member: see
 //! [`crate::active`].
-//!
-//! A configuration that has been resharded also has a member with an invalid id. It is part of stored format 6, and
-//! releases 0.5.0 and 0.6.0 demand it. Releases before 0.3.0 refuse that member and quote it in their logs: they would
-//! skip the fields for several shards, and serve those shards' keys without regard to their transaction logs. The
-//! member stays after a merge, because a worker that dropped the record of the last resharding could never vote for the
-//! configuration as it was proposed.
 
 use tercet_common::{Epoch, Incarnation};
 use tercet_ring::RingConfig;
@@ -13,9 +7,7 @@ use tercet_ring::ring_config::Active;
 use tercet_ring::shards::{Partitions, Resharding, SHARDS_MAX, Shard};
 
 use crate::convert::{WireError, database_from_wire};
-use crate::{active, v1};
-
-const NOTICE: &str = "this cluster has had shards, which need a newer release of Tercet";
+use crate::{active, earlier, v1};
 
 pub(crate) fn insert(wire: &mut v1::RingConfiguration, config: &RingConfig) {
     wire.resharding = config.resharding.map(|Resharding { epoch, database, setting }| v1::Resharding {
@@ -34,9 +26,7 @@ pub(crate) fn insert(wire: &mut v1::RingConfiguration, config: &RingConfig) {
             }));
         }
     }
-    wire.members.extend(
-        config.resharding.map(|_| v1::RingMember { id: NOTICE.to_owned(), ..v1::RingMember::default() }),
-    );
+    earlier::insert_notice(wire);
 }
 
 pub(crate) fn take(wire: &mut v1::RingConfiguration) -> Result<(Vec<Shard>, Option<Resharding>), WireError> {
@@ -49,9 +39,7 @@ pub(crate) fn take(wire: &mut v1::RingConfiguration) -> Result<(Vec<Shard>, Opti
         Ok::<_, WireError>(Resharding { epoch: epoch(wire.epoch)?, database, setting })
     });
     let resharding = resharding.transpose()?;
-    if resharding.is_some() {
-        wire.members.pop_if(|member| member.id == NOTICE).ok_or_else(malformed)?;
-    }
+    earlier::take_notice(wire).ok_or_else(malformed)?;
     if wire.shards.is_empty() {
         let only = |active| Shard { partitions: Partitions::ALL, active, since: Epoch(0) };
         return Ok((active::take(wire)?.map(only).into_iter().collect(), resharding));
@@ -85,7 +73,7 @@ mod tests {
             assert_eq!(RingConfig::try_from(wire.clone()).unwrap(), config);
 
             let as_earlier = v1::RingConfiguration { shards: Vec::new(), resharding: None, ..wire };
-            assert!(RingConfig::try_from(as_earlier).unwrap_err().to_string().contains(NOTICE));
+            assert!(RingConfig::try_from(as_earlier).unwrap_err().to_string().contains(earlier::NOTICE));
         }
     }
 }

@@ -1,22 +1,14 @@
-//! Elements, and the stored forms of collections that have no pages.
-//!
-//! ```text
-//! whole   1 ┆ name "a" data "1" ┆ name "b" data "2"
-//! log     2 ┆ name "a" data "1" ┆ name "b" data "2" ┆ name "b" data "3" ┆ name "a" removed
-//! ```
-//!
-//! Logs are only read. Stored format 2 has large collections in that form.
+//! Elements, and the stored form of a collection that has no pages: `1 ┆ name "a" data "1" ┆ name "b" data "2"`.
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::{Damaged, Edits};
-use crate::encoding::{Record, parse_records, put_part, put_record, take_part};
+use crate::encoding::{Record, put_part, put_record, take_part};
 use crate::pages::Tree;
 
-/// The first byte of a collection that is stored whole. `LOG` marks one that is stored as a log.
+/// The first byte of a collection that is stored whole.
 const WHOLE: u8 = 1;
-const LOG: u8 = 2;
 
 /// A callback that is given the name and data of each element. It returns `true` to stop the visit.
 pub(super) type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
@@ -129,19 +121,14 @@ impl super::Value {
     }
 }
 
-/// Decodes a collection without pages, whether it was stored whole or as a log.
+/// Decodes a collection without pages.
 pub(super) fn decode<C: Collection>(bytes: &[u8]) -> Result<C, Damaged> {
-    match bytes.split_first() {
-        Some((&LOG, records)) => C::replay(parse_records(records)?),
-        Some((&WHOLE, mut rest)) => {
-            let mut records = Vec::new();
-            while !rest.is_empty() {
-                records.push((take_part(&mut rest)?, Some(take_part(&mut rest)?)));
-            }
-            C::replay(records)
-        }
-        _ => Err(Damaged),
+    let [WHOLE, rest @ ..] = bytes else { return C::replay(crate::earlier::records_of_log(bytes)?) };
+    let (mut rest, mut records) = (rest, Vec::new());
+    while !rest.is_empty() {
+        records.push((take_part(&mut rest)?, Some(take_part(&mut rest)?)));
     }
+    C::replay(records)
 }
 
 #[cfg(test)]
@@ -150,6 +137,7 @@ pub(super) mod tests {
 
     use super::super::{Hash, edits};
     use super::*;
+    use crate::earlier::LOG_FORM;
 
     /// Returns the edits recorded in a collection so far, and starts a new recording.
     pub(in crate::value) fn take_edits(collection: &mut impl Collection) -> Option<Vec<u8>> {
@@ -181,7 +169,7 @@ pub(super) mod tests {
         fn arbitrary_bytes_are_decoded_without_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
             let _ = decode::<Hash>(&bytes);
             let _ = decode::<Hash>(&[&[WHOLE], &bytes[..]].concat());
-            let _ = decode::<Hash>(&[&[LOG], &bytes[..]].concat());
+            let _ = decode::<Hash>(&[&[LOG_FORM], &bytes[..]].concat());
         }
     }
 
@@ -190,6 +178,6 @@ pub(super) mod tests {
         assert_eq!(decode::<Hash>(&[]), Err(Damaged));
         assert_eq!(decode::<Hash>(&[0xff]), Err(Damaged));
         assert_eq!(decode::<Hash>(&[WHOLE]), Ok(Hash::default()));
-        assert_eq!(decode::<Hash>(&[LOG]), Ok(Hash::default()));
+        assert_eq!(decode::<Hash>(&[LOG_FORM]), Ok(Hash::default()));
     }
 }

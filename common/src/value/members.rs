@@ -184,8 +184,7 @@ impl<const LISTED: usize> Members<LISTED> {
         if is_compact && (cursor == 0 || !self.is_sorted) {
             return None;
         }
-        // Releases up to 0.6.0 give out whole hashes as cursors.
-        let cursor = if cursor >> CURSOR_BITS == 0 { cursor } else { cursor_of(cursor) };
+        let cursor = crate::earlier::member_cursor(cursor, CURSOR_BITS);
         if self.is_sorted {
             let place = |key: &[u8]| cursor_of(split_number(key).0);
             let rest = self.tree.range(self.tree.partition_point(|key| place(key) < cursor)..self.len());
