@@ -9,7 +9,7 @@ use tercet_effects::{FollowerFeatures, Omission, push_command, push_edit, push_e
 use tercet_runner::rows::entry_of;
 
 use crate::backlog::Moment;
-use crate::{earlier, wire};
+use crate::earlier;
 
 /// The size, in bytes, at which a chunk of the stream takes no further transaction.
 pub(crate) const CHUNK_BYTES: usize = 512 * 1024;
@@ -18,8 +18,7 @@ pub(crate) const CHUNK_BYTES: usize = 512 * 1024;
 pub enum Dialect {
     /// Commands with the effects of each transaction, between MULTI and EXEC.
     Redis(FollowerFeatures),
-    /// `APPLY` with the [steps](crate::wire) of whole transactions, which hold every type exactly. It is for
-    /// importers and second sites of release 0.5. Later ones read [the spool](crate::spool).
+    /// The [stream of release 0.5](crate::earlier) for a second site. Later releases read [the spool](crate::spool).
     Tercet,
 }
 
@@ -39,19 +38,14 @@ pub(crate) fn command(words: &[&[u8]]) -> Bytes {
 
 impl Dialect {
     pub(crate) fn encode(self, transactions: &[Vec<ChangeStep>]) -> Result<Encoded, Damaged> {
+        let Self::Redis(abilities) = self else { return Ok(earlier::encode(transactions)) };
         let (mut encoded, mut transactions) = (Encoded::default(), transactions.iter().peekable());
         while transactions.peek().is_some() {
             let mut chunk = Chunk { out: Vec::new(), selected: None, omissions: &mut encoded.omissions };
             while let Some(steps) = transactions.next_if(|_| chunk.out.len() < CHUNK_BYTES) {
-                match self {
-                    Self::Redis(abilities) => chunk.push_transaction(steps, abilities)?,
-                    Self::Tercet => steps.iter().for_each(|step| wire::push_step(&mut chunk.out, step)),
-                }
+                chunk.push_transaction(steps, abilities)?;
             }
-            encoded.chunks.push(match self {
-                Self::Redis(_) => chunk.out.into_boxed_slice().into(),
-                Self::Tercet => command(&[b"APPLY", &chunk.out]),
-            });
+            encoded.chunks.push(chunk.out.into_boxed_slice().into());
         }
         Ok(encoded)
     }

@@ -1,7 +1,7 @@
 //! Code that exists only for earlier releases.
 //!
 //! Most of it serves a second site whose source, importer or own frontend runs release 0.5. That release cannot read
-//! [the spool](crate::spool), so the site follows a backlog in [`Dialect::Tercet`](crate::Dialect::Tercet):
+//! [the spool](crate::spool), so the site follows a backlog in [`Dialect::Tercet`]:
 //!
 //! ```text
 //! BEGIN identity role, any number of LOAD steps, FINISH steps    the snapshot
@@ -17,27 +17,56 @@ use tercet_coordinator::Coordinator;
 use tercet_coordinator::databases::role::Role;
 use tercet_core::transactions::names;
 use tercet_proto::frontends::{
-    FollowerMoment, FollowerProgress, FollowerStep, SiteFrame, follower_step::Action, site_frame::Kind,
+    Demotion, FollowerMoment, FollowerProgress, FollowerStep, SiteFrame, follower_step::Action,
+    site_frame::Kind,
 };
 use tercet_runner::Failure;
 
 use crate::backlog::Moment;
-use crate::dialect::command;
+use crate::dialect::{CHUNK_BYTES, Dialect, Encoded, command};
 use crate::feed::{FollowerSender, Stop};
 use crate::lineage::keeps_data;
 use crate::site::{Applied, Part, Site, refusal};
 use crate::snapshot::Snapshot;
 use crate::wire;
 
-/// The name that a demotion records as the site chosen for promotion if one of several sites follows as in release
-/// 0.5. Such a site is promoted without asking, so no other site may be.
-pub(crate) const UNKNOWN_HEIR: &str = "a site of release 0.5";
+/// Returns the demotion of a cluster that a site follows as in release 0.5. That site cannot show later that it was
+/// promoted from here, so there is no guard. It is promoted without asking, so no other site may be chosen.
+pub(crate) fn demotion(token: u64, has_other_sites: bool) -> Demotion {
+    let heir = if has_other_sites { "a site of release 0.5" } else { "" };
+    Demotion { token, heir: heir.to_owned(), is_guarded: false }
+}
 
 /// Returns the cluster's identity. A cluster that starts on the data of release 0.4 or earlier has none at first, so
 /// its name is returned.
 pub(crate) fn identity(coordinator: &Coordinator) -> String {
     let status = coordinator.status();
     status.identity.unwrap_or(status.cluster_id)
+}
+
+/// Encodes transactions in the stream of release 0.5, whose [steps](crate::wire) hold every type exactly.
+pub(crate) fn encode(transactions: &[Vec<ChangeStep>]) -> Encoded {
+    let (mut encoded, mut transactions) = (Encoded::default(), transactions.iter().peekable());
+    while transactions.peek().is_some() {
+        let mut out = Vec::new();
+        while let Some(steps) = transactions.next_if(|_| out.len() < CHUNK_BYTES) {
+            steps.iter().for_each(|step| wire::push_step(&mut out, step));
+        }
+        encoded.chunks.push(command(&[b"APPLY", &out]));
+    }
+    encoded
+}
+
+/// Fails if a chunk of the stream of release 0.5 is too long for the site. A command may hold four values, and the
+/// importer adds the frames before this one.
+pub(crate) fn check_chunks(
+    dialect: Dialect,
+    chunks: &[Bytes],
+    own: &Coordinator,
+) -> Result<(), &'static str> {
+    let fits = |chunk: &Bytes| chunk.len() <= 3 * own.value_bytes_max().max(CHUNK_BYTES);
+    let all_fit = dialect != Dialect::Tercet || chunks.iter().all(fits);
+    all_fit.then_some(()).ok_or("a transaction is too large for one command to the second site")
 }
 
 /// Encodes a heartbeat in the stream of release 0.5.

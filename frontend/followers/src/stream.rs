@@ -4,7 +4,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tercet_changes::{ChangeStep, Event, Excerpt, Filter, Reader};
@@ -20,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::backlog::{Backlog, Moment, Position};
 use crate::dialect::{CHUNK_BYTES, Dialect, Encoded};
-use crate::earlier::identity;
+use crate::earlier::{self, identity};
 use crate::feed::SILENCE_MAX;
 use crate::sequencer::{Ready, Sequencer};
 
@@ -205,12 +204,7 @@ impl Stream {
         for channel in self.channels().iter().filter(|_| !transactions.is_empty()) {
             let Encoded { chunks, omissions } =
                 encode(channel.dialect, &transactions, bytes <= CHUNK_BYTES).await?;
-            // A command may hold four values, and the importer adds the frames before this one.
-            let is_too_long =
-                |chunk: &Bytes| chunk.len() > 3 * self.coordinator.value_bytes_max().max(CHUNK_BYTES);
-            if channel.dialect == Dialect::Tercet && chunks.iter().any(is_too_long) {
-                return Err("a transaction is too large for one command to the second site");
-            }
+            earlier::check_chunks(channel.dialect, &chunks, &self.coordinator)?;
             omissions.iter().for_each(|(key, omission)| channel.omit(key, omission));
             channel.backlog.send_modify(|backlog| chunks.into_iter().for_each(|chunk| backlog.push(chunk)));
         }

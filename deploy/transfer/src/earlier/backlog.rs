@@ -13,7 +13,7 @@ use crate::shown;
 impl Status {
     /// Returns the position in the source's stream that the cluster's cursor names. Returns `None` if there is no
     /// cursor or it names no position, as in the middle of a snapshot.
-    pub(crate) fn position(&self) -> Option<Position> {
+    pub(super) fn position(&self) -> Option<Position> {
         let (history, offset) = self.cursor.as_ref()?.split_once('@')?;
         Some(Position { history: history.to_owned(), offset: offset.parse().ok()?, database: 0 })
     }
@@ -31,14 +31,9 @@ fn cursor_in_snapshot() -> String {
 impl Import<'_> {
     /// Passes the stream of release 0.5 on to the cluster, for as long as one connection lasts. If the import ends,
     /// returns the last line that it prints.
-    pub(crate) fn follow_backlog(
-        &mut self,
-        status: Status,
-        frames: Frames,
-        mut position: Position,
-    ) -> anyhow::Result<String> {
+    pub(crate) fn follow_backlog(&mut self, status: Status, frames: Frames) -> anyhow::Result<String> {
         let (mut cursor, mut stopped_at) = (status.cursor.unwrap_or_default(), None);
-        let mut is_following = false;
+        let (mut position, mut is_following) = (frames.start.clone(), false);
         loop {
             if cursor == cursor_at(&position) && !std::mem::replace(&mut is_following, true) {
                 self.begin_following()?;

@@ -10,7 +10,7 @@ use redis::cmd;
 use tercet_formats::replication::{self, Position, Start};
 
 use crate::client::{Client, Connection};
-use crate::follow::refusal_in;
+use crate::follow::{Status, refusal_in};
 use crate::link::{Link, TICK};
 
 /// The number of queued bytes at which the reading thread pauses. This also bounds the size of the cluster's
@@ -38,6 +38,8 @@ pub(crate) struct Frames {
     /// The offset up to which the cluster has stored the stream. The reading thread holds only weak references to it,
     /// and so notices when `Frames` is dropped.
     stored: Arc<AtomicU64>,
+    /// The position at which the writes begin. A snapshot comes first, unless the cluster is there already.
+    pub(super) start: Position,
 }
 
 /// A connection on which PSYNC gives Tercet's dialect.
@@ -48,24 +50,23 @@ pub(crate) fn dial(source: &Client) -> anyhow::Result<Connection> {
 }
 
 impl Frames {
-    /// Starts to read the source's stream, continuing from `at` if possible. Also returns the position at which the
-    /// writes begin. A snapshot comes first, unless that position is `at`.
-    pub(crate) fn open(source: &Client, at: Option<&Position>) -> anyhow::Result<(Self, Position)> {
-        let this = Self { shared: Arc::default(), stored: Arc::default() };
-        let (shared, alive, stored) =
-            (this.shared.clone(), Arc::downgrade(&this.stored), Arc::downgrade(&this.stored));
+    /// Starts to read the source's stream, continuing from the position of a cluster with this `status` if possible.
+    pub(crate) fn open(source: &Client, status: &Status) -> anyhow::Result<Self> {
+        let (at, stored) = (status.position(), Arc::new(AtomicU64::new(0)));
+        let (alive, offset) = (Arc::downgrade(&stored), Arc::downgrade(&stored));
         let mut link =
-            Link::open(dial(source)?, at, move || Some(stored.upgrade()?.load(Ordering::Relaxed)))?;
-        let position = match replication::reply(&mut link, at)? {
+            Link::open(dial(source)?, at.as_ref(), move || Some(offset.upgrade()?.load(Ordering::Relaxed)))?;
+        let start = match replication::reply(&mut link, at.as_ref())? {
             Start::Fresh(position) => position,
             Start::Continued(position) => {
-                this.acknowledge(position.offset);
+                stored.store(position.offset, Ordering::Relaxed);
                 position
             }
             Start::Refused(line) => bail!(refusal_in(&line)?),
         };
         link.get_mut().begin_acknowledging();
-        let mut offset = position.offset;
+        let this = Self { shared: Arc::default(), stored, start };
+        let (shared, mut offset) = (this.shared.clone(), this.start.offset);
         std::thread::spawn(move || {
             let failure = loop {
                 let (words, len) = match replication::words(&mut link, offset) {
@@ -77,7 +78,7 @@ impl Frames {
             };
             shared.waiting.lock().push(Err(failure));
         });
-        Ok((this, position))
+        Ok(this)
     }
 
     /// Takes all runs that have arrived. If there are none, waits for at most one tick, and may then return none.

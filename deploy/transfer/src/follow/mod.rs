@@ -11,7 +11,6 @@ use anyhow::Context;
 use redis::cmd;
 use tercet_cli::output;
 use tercet_common::UnixMillis;
-use tercet_formats::replication::Position;
 use tercet_os::blocking::sleep;
 
 use self::spool::{Hello, Patience, Spool};
@@ -203,21 +202,17 @@ pub(super) fn run(
 /// The stream that the source has agreed to send.
 enum Stream {
     Spool(Spool),
-    /// The stream of release 0.5, and the position at which its writes begin.
-    Backlog(Frames, Position),
+    Backlog(Frames),
 }
 
 impl Stream {
-    /// Asks for the spool if both clusters know it, and otherwise for the stream of release 0.5.
+    /// Asks for the spool if both clusters know it, and otherwise for the [stream of release 0.5](earlier).
     fn open(source: &Client, hello: Option<Hello>, status: &Status) -> anyhow::Result<Self> {
         match hello.map(|hello| hello.dial(source)).transpose()?.flatten() {
             Some(connection) => {
                 Spool::open(connection, source.timeout().unwrap_or(SILENCE_MAX)).map(Self::Spool)
             }
-            None => {
-                let (frames, position) = Frames::open(source, status.position().as_ref())?;
-                Ok(Self::Backlog(frames, position))
-            }
+            None => Frames::open(source, status).map(Self::Backlog),
         }
     }
 }
@@ -252,7 +247,7 @@ impl Import<'_> {
         }
         match self.source.handshake(|source| Stream::open(source, hello, &status))? {
             Stream::Spool(spool) => self.follow_spool(spool),
-            Stream::Backlog(frames, position) => self.follow_backlog(status, frames, position),
+            Stream::Backlog(frames) => self.follow_backlog(status, frames),
         }
     }
 

@@ -16,7 +16,7 @@ use tercet_runner::Failure;
 use tokio::time::timeout;
 
 use super::{Site, age_ms, new_cursor, refusal};
-use crate::earlier::UNKNOWN_HEIR;
+use crate::earlier;
 use crate::spool::{add_reader, is_identity};
 
 /// The maximum age, in milliseconds, of the source's last word that it is demoted, for a planned promotion. After
@@ -41,19 +41,12 @@ impl Site {
             (Role::Follower { .. }, _) if is_planned => {
                 return Err(refusal("this cluster is a follower itself"));
             }
-            (Role::Demoted, Some(earlier)) => {
-                Demotion { is_guarded: earlier.is_guarded && is_planned, ..earlier }
+            (Role::Demoted, Some(last)) => Demotion { is_guarded: last.is_guarded && is_planned, ..last },
+            _ if sites.contains(&None) => earlier::demotion(token, sites.len() > 1 || has_absent_site),
+            _ => {
+                let only = sites.first().filter(|_| sites.len() == 1 && !has_absent_site);
+                Demotion { token, heir: only.cloned().flatten().unwrap_or_default(), is_guarded: is_planned }
             }
-            _ => Demotion {
-                token,
-                heir: match &sites[..] {
-                    [only] if !has_absent_site => only.clone().unwrap_or_default(),
-                    _ if sites.contains(&None) => UNKNOWN_HEIR.to_owned(),
-                    _ => String::new(),
-                },
-                // A site that follows as in release 0.5 cannot show later that it was promoted from here.
-                is_guarded: is_planned && !sites.contains(&None),
-            },
         };
         self.protect_own_sites(before.moment).await;
         transaction.set_role(Role::Demoted).await?;
