@@ -69,7 +69,7 @@ impl<S> Hooks for Moving<S> {
 
     fn id(&self, session: &Session, entry: &Entry) -> Option<CommandId> {
         let relay = self.relay.as_ref()?;
-        handover::command_id(relay.receipts.as_ref()?, relay.ledger.scanned, session, entry)
+        handover::command_id(&relay.receipts, relay.ledger.scanned, session, entry)
     }
 
     fn is_connection(&self) -> bool {
@@ -117,7 +117,7 @@ async fn fence(receipts: &Arc<ReceiptLog>, gateway: &Gateway) -> Option<Reply> {
 
 pub(super) struct Relay<S> {
     pub(super) ledger: Ledger,
-    receipts: Option<Arc<ReceiptLog>>,
+    receipts: Arc<ReceiptLog>,
     send: fn(&mut S, Option<ResumePoint>),
 }
 
@@ -136,9 +136,9 @@ impl<S: Transport> Connection<S> {
             }
         };
         let mut verdicts: VecDeque<_> = arrival.verdicts.into_iter().map(|verdict| (verdict, None)).collect();
-        if let Some(receipts) = arrival.receipts.filter(|_| !arrival.ends.is_empty()) {
-            let fenced = fence(&receipts, &gateway).await;
-            let outcomes = fenced.and_then(|fenced| receipts.command_outcomes(fenced, &arrival.ends));
+        if !arrival.ends.is_empty() {
+            let fenced = fence(&arrival.receipts, &gateway).await;
+            let outcomes = fenced.and_then(|fenced| arrival.receipts.command_outcomes(fenced, &arrival.ends));
             for ((_, slot), outcome) in verdicts.iter_mut().rev().zip(outcomes.into_iter().flatten().rev()) {
                 *slot = Some(outcome);
             }
@@ -169,7 +169,7 @@ impl<S: Transport> Connection<S> {
 
     /// Serves a client of a standby. After [`End::Moved`], the returned output and resume point are
     /// still to be sent.
-    pub async fn run_relayed(mut self, receipts: Option<Arc<ReceiptLog>>) -> (End, Bytes, Option<ResumePoint>)
+    pub async fn run_relayed(mut self, receipts: Arc<ReceiptLog>) -> (End, Bytes, Option<ResumePoint>)
     where
         S: Relayed,
     {

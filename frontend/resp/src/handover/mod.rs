@@ -72,9 +72,7 @@ pub struct Arrival {
     /// One verdict for each command at the start of the input that another frontend has seen. The
     /// commands after those run normally.
     pub verdicts: Vec<Verdict>,
-    /// The access to this connection's receipts, or `None` if the standby is of a release without
-    /// receipts.
-    pub receipts: Option<Arc<ReceiptLog>>,
+    pub receipts: Arc<ReceiptLog>,
     /// The input offsets at which commands end, for those commands whose outcome can be looked up in the
     /// receipts. They belong to the last entries of `verdicts`, in the same order.
     pub ends: Vec<usize>,
@@ -162,7 +160,7 @@ impl Handover {
             session: self.session.clone(),
             subscriptions: self.subscriptions.clone(),
             verdicts,
-            receipts: Some(ReceiptLog::new(self.origin)),
+            receipts: ReceiptLog::new(self.origin),
             ends,
         }
     }

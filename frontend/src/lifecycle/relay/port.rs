@@ -43,22 +43,22 @@ pub(in crate::lifecycle) fn serve(
             for mut frame in batch.frames {
                 let id = frame.connection;
                 if let Some(open) = frame.open.take() {
-                    let (peer, arrival) = wire::arrival(*open);
-                    let port = Port::new(id, arrival.receipts.clone(), frames.clone());
-                    let received = port.received.clone();
+                    let port = Port::new(id, frames.clone());
+                    // Dropping the port closes the client's connection.
+                    let Some((peer, arrival)) = wire::arrival(*open) else { continue };
+                    let (received, receipts) = (port.received.clone(), arrival.receipts.clone());
                     let task = tokio::spawn(port.serve(peer, arrival, gateway.clone()));
-                    ports.insert(id, (received, AbortOnDropHandle::new(task)));
+                    ports.insert(id, (received, receipts, AbortOnDropHandle::new(task)));
                 }
                 if frame.is_reset {
-                    let receipts =
-                        ports.remove(&id).and_then(|(received, _)| received.lock().receipts.take());
+                    let discard =
+                        ports.remove(&id).map(|(_, receipts, _)| receipts).and_then(|it| it.discard());
                     // If this fails, the receipts expire.
-                    drop(
-                        receipts
-                            .and_then(|receipts| receipts.discard())
-                            .map(|call| tercet_runner::start(&gateway.coordinator, call)),
-                    );
-                } else if ports.get(&id).is_some_and(|(received, _)| !received.lock().add(frame)) {
+                    drop(discard.map(|call| tercet_runner::start(&gateway.coordinator, call)));
+                } else if ports
+                    .get(&id)
+                    .is_some_and(|(received, receipts, _)| !received.lock().add(frame, receipts))
+                {
                     ports.remove(&id);
                 }
             }
@@ -70,7 +70,6 @@ pub(in crate::lifecycle) fn serve(
 /// The data that the standby has sent for one connection.
 #[derive(Default)]
 struct Received {
-    receipts: Option<Arc<ReceiptLog>>,
     /// The total number of input bytes that the standby has sent for this connection.
     total: usize,
     input: BytesMut,
@@ -85,14 +84,12 @@ struct Received {
 impl Received {
     /// Adds a frame from the standby, and wakes the connection's task. Returns `false` if the standby has sent more
     /// input than its window allows.
-    fn add(&mut self, frame: Input) -> bool {
+    fn add(&mut self, frame: Input, receipts: &ReceiptLog) -> bool {
         self.input.extend_from_slice(&frame.data);
         self.total += frame.data.len();
-        if let Some(receipts) = &self.receipts {
-            receipts.confirm(frame.confirmed);
-            if !frame.wants_receipts && !frame.data.is_empty() {
-                receipts.waive(self.total);
-            }
+        receipts.confirm(frame.confirmed);
+        if !frame.wants_receipts && !frame.data.is_empty() {
+            receipts.waive(self.total);
         }
         self.is_complete |= frame.is_last;
         self.is_abandoned |= frame.credit == UNLIMITED_CREDIT;
@@ -122,9 +119,8 @@ struct Port {
 }
 
 impl Port {
-    fn new(id: u64, receipts: Option<Arc<ReceiptLog>>, frames: mpsc::UnboundedSender<Output>) -> Self {
-        let received = Arc::new(Mutex::new(Received { receipts, ..Received::default() }));
-        Self { id, received, credit: Credit::default(), written: Vec::new(), frames }
+    fn new(id: u64, frames: mpsc::UnboundedSender<Output>) -> Self {
+        Self { id, received: Arc::default(), credit: Credit::default(), written: Vec::new(), frames }
     }
 
     async fn serve(mut self, peer: Peer, arrival: Arrival, gateway: Arc<Gateway>) {

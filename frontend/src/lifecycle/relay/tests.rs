@@ -1,21 +1,24 @@
-//! Tests of which HTTP subrequests are sent again, and what their clients are told, and of the order of frames.
+//! Tests of which HTTP subrequests are sent again, and what their clients are told, and of the relay's frames.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::Request;
 use futures_util::StreamExt;
-use tercet_config::Config;
+use tercet_config::{Config, Secret};
 use tercet_coordinator::OpError;
 use tercet_coordinator::gated::{GatedEngine, engine};
 use tercet_coordinator::shards::OwnShard;
-use tercet_proto::frontends::Output;
+use tercet_proto::frontends::{Open, Origin, Output};
 use tercet_rest::subrequest::{Envelope, Forwarder, MISDIRECTED, Subrequest, SubrequestContext};
 use tercet_session::command::table::TABLE;
 use tercet_session::gateway::Gateway;
+use tercet_tls::grpc;
+use tokio::net::TcpListener;
 
+use super::uplink::Uplink;
 use crate::lifecycle::gateways::Gateways;
-use crate::lifecycle::{Route, Shared};
+use crate::lifecycle::{Route, Shared, routes};
 
 fn gateways() -> (Arc<GatedEngine>, Arc<Gateways>) {
     let (engine, coordinator) = engine();
@@ -85,4 +88,21 @@ async fn a_light_connection_overtakes_bulk_ones_and_no_frame_overtakes_its_own_c
     let batches = super::batches(queue, |frame: &Output| frame.connection);
     let batches: Vec<_> = batches.map(|batch| Vec::from_iter(batch.iter().map(describe))).collect().await;
     assert_eq!(batches, [vec![(1, 9), (4, 1), (4, 2)], vec![(2, 9), (2, 1)], vec![(3, 9)]]);
+}
+
+#[tokio::test]
+async fn a_connection_without_a_valid_origin_is_closed_and_the_uplink_stays() {
+    let config = Arc::new(Config { cluster_secret: Some(Secret::new("s")), ..Config::new(Vec::new()) });
+    let (shared, _) = Shared::new(config.clone());
+    shared.route.send_replace(Route::Local(gateways().1));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let peer = tercet_links::peer(&config, &listener.local_addr().unwrap().to_string()).unwrap();
+    let server = tonic::transport::Server::builder().add_routes(routes(shared));
+    tokio::spawn(server.serve_with_incoming(grpc::incoming(listener, None)));
+    let uplink = Uplink::connect(peer, true).await.unwrap();
+    for origin in [None, Some(Origin { id: "short".into(), ..Origin::default() })] {
+        let mut tunnel = uplink.open(Open { origin, ..Open::default() }).unwrap();
+        let frame = tunnel.frames.recv().await.unwrap();
+        assert!(frame.is_closed && frame.data.is_empty(), "{frame:?}");
+    }
 }

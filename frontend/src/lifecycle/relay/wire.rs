@@ -23,13 +23,12 @@ pub(super) fn open(peer: &Peer, standby: String, handover: &Handover) -> wire::O
     }
 }
 
-pub(super) fn arrival(open: wire::Open) -> (Peer, Arrival) {
-    let origin = open.origin.and_then(|wire::Origin { id, generation, confirmed, waiting_since_ms }| {
-        let id = u128::from_be_bytes(id[..].try_into().ok()?);
-        Some(Origin { id, generation, confirmed, waiting_since: UnixMillis(waiting_since_ms) })
-    });
+/// Decodes the start of a relayed connection. Returns `None` if its origin is missing or malformed.
+pub(super) fn arrival(open: wire::Open) -> Option<(Peer, Arrival)> {
+    let wire::Origin { id, generation, confirmed, waiting_since_ms } = open.origin?;
+    let (id, waiting_since) = (u128::from_be_bytes(id[..].try_into().ok()?), UnixMillis(waiting_since_ms));
     let arrival = Arrival {
-        receipts: origin.map(ReceiptLog::new),
+        receipts: ReceiptLog::new(Origin { id, generation, confirmed, waiting_since }),
         ends: open.ends.into_iter().map(|end| end as usize).collect(),
         session: open.session,
         subscriptions: from_wire(open.subscriptions),
@@ -37,7 +36,7 @@ pub(super) fn arrival(open: wire::Open) -> (Peer, Arrival) {
     };
     let port = [Port::Data, Port::Sentinel].into_iter().find(|port| *port as u32 == open.port);
     let (port, standby) = (port.unwrap_or_default(), Some(open.standby));
-    (Peer { remote: open.remote, local: open.local, fd: -1, port, standby }, arrival)
+    Some((Peer { remote: open.remote, local: open.local, fd: -1, port, standby }, arrival))
 }
 
 pub(super) fn resume_point_to_wire(resume_point: ResumePoint) -> wire::ResumePoint {
