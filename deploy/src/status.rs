@@ -264,7 +264,7 @@ mod tests {
                   "since_seconds":4},"waiting":null},
                 "healing":{"missed_keys":8,"suspect_partitions":9,"oldest_compare_seconds":null},
                 "frontends":[{"name":"f1","address":"","incarnation":"","active":true,"ready":true,"version":"0"},
-                  {"name":"f2","address":"","incarnation":"","active":false,"ready":true}],
+                  {"name":"f2","address":"","incarnation":"","active":false,"ready":true,"version":"1"}],
                 "loads":[{"first_slot":0,"keys":4,"bytes":2000,"operations_per_second":0}],
                 "next_failure":{"worker":"w1","partitions":10}}"#,
         )
@@ -275,7 +275,7 @@ mod tests {
             "NOT READY",
             "6 under-replicated, 7 unavailable",
             "up 2 min",
-            "version   MIXED: 0 on f1, w1; 0.1.0 on f2\n",
+            "version   MIXED: 0 on f1, w1; 1 on f2\n",
             "350 ms ago",
             "1.2 ms",
             "keys      4 (2.00 kB)",

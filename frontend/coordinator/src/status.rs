@@ -117,15 +117,11 @@ impl ClusterStatus {
 
     pub fn versions(&self) -> Versions<'_> {
         let mut parts = BTreeMap::<_, Vec<_>>::new();
-        for frontend in &self.frontends {
-            parts
-                .entry(frontend.version.as_deref().unwrap_or(earlier::UNREPORTED_VERSION))
-                .or_default()
-                .push(&*frontend.name);
-        }
-        for worker in self.workers.iter().filter(|worker| worker.health != Health::Dead) {
-            if let Some(version) = &worker.version {
-                parts.entry(version.as_str()).or_default().push(worker.id.as_str());
+        let running = self.workers.iter().filter(|worker| worker.health != Health::Dead);
+        let frontends = self.frontends.iter().map(|frontend| (&frontend.version, &*frontend.name));
+        for (version, name) in frontends.chain(running.map(|worker| (&worker.version, worker.id.as_str()))) {
+            if let Some(version) = version {
+                parts.entry(version.as_str()).or_default().push(name);
             }
         }
         Versions(parts)
@@ -244,7 +240,7 @@ pub struct FrontendStatus {
     /// How many seconds the frontend's clock is ahead of the workers' majority. It is 0 unless the skew is large.
     #[serde(default)]
     pub clock_skew_seconds: i64,
-    /// The frontend's release. It is `None` for release 0.1.0, whose frontends do not report it.
+    /// The frontend's release. All releases that may run beside this one report it.
     pub version: Option<String>,
     /// The shards that the frontend holds. It is empty unless the cluster has several.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -137,7 +137,7 @@ impl Driver {
                 active: ring.shards.iter().any(is_its),
                 ready: wire::is_ready(report),
                 clock_skew_seconds: report.clock_skew_seconds,
-                version: Some(report.program_version.clone()).filter(|version| !version.is_empty()),
+                version: Some(report.program_version.clone()),
                 shards: shards.collect(),
             }
         };
