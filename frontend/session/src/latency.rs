@@ -98,14 +98,11 @@ impl Histogram {
         self.0.load().iter().filter(|bin| bin.count() > 0).collect::<Vec<_>>().into_iter()
     }
 
-    pub fn count(&self) -> u64 {
-        self.filled_bins().map(|bin| bin.count()).sum()
-    }
-
-    /// Returns a percentile of the durations, in microseconds: the upper bound of the bin that contains it. `share`
-    /// is from 0 to 1, such as 0.99 for the 99th percentile.
-    pub fn percentile(&self, share: f64) -> u64 {
-        self.0.load().quantile_bucket(share).ok().flatten().map_or(0, |bin| bin.end())
+    /// Returns a function from a share, such as 0.99, to that percentile of the present durations in microseconds: the
+    /// upper bound of the bin that contains it. Returns `None` if there are no durations.
+    pub fn percentiles(&self) -> Option<impl Fn(f64) -> u64 + use<>> {
+        let bins = Some(self.0.load()).filter(|bins| bins.iter().any(|bin| bin.count() > 0))?;
+        Some(move |share| bins.quantile_bucket(share).ok().flatten().map_or(0, |bin| bin.end()))
     }
 
     /// Returns the cumulative distribution: pairs of a power of two in microseconds and the number
@@ -159,7 +156,9 @@ mod tests {
         histogram.record(Duration::ZERO);
         histogram.record(Duration::MAX);
         assert_eq!(histogram.cumulative(), [(2, 1), (1 << POWER_MAX, 2)]);
-        assert_eq!(histogram.percentile(0.0), 1);
+        assert_eq!(histogram.percentiles().unwrap()(0.0), 1);
+        histogram.clear();
+        assert!(histogram.percentiles().is_none());
     }
 
     #[test]
@@ -169,7 +168,7 @@ mod tests {
             histogram.record(Duration::from_micros(micros));
         }
         for (share, exact) in [(0.5, 500), (0.99, 990), (1.0, 1_000)] {
-            let got = histogram.percentile(share);
+            let got = histogram.percentiles().unwrap()(share);
             assert!((exact..exact * 5 / 4 + 1).contains(&got), "{share}: {got}");
         }
         assert_eq!(histogram.cumulative().last(), Some(&(1_024, 1_000)));

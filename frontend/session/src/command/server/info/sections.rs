@@ -431,8 +431,8 @@ fn latency_stats(facts: &Facts<'_>, out: &mut String) {
     }
     for entry in facts.gateway.table.entries() {
         let stats = facts.gateway.stats.command(entry.id);
-        let Some(histogram) = stats.histogram().filter(|histogram| histogram.count() > 0) else { continue };
-        let show = |percent: &f64| format!("p{percent}={:.3}", histogram.percentile(percent / 100.0) as f64);
+        let Some(percentile) = stats.histogram().and_then(|it| it.percentiles()) else { continue };
+        let show = |percent: &f64| format!("p{percent}={:.3}", percentile(percent / 100.0) as f64);
         let percentiles = wanted.iter().map(show).collect::<Vec<_>>().join(",");
         field(out, &format!("latency_percentiles_usec_{}", entry.name), percentiles);
     }
