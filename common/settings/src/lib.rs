@@ -1,11 +1,11 @@
 //! Declares each setting once, as a field of the struct that holds its value: see [`settings!`].
 //!
 //! This crate turns text into values. The binary finds that text in flags, the environment and a file, and builds
-//! `--help` and `docs/settings.md` from the same declarations.
+//! `--help` and `docs/settings.md` from the same declarations. A [`Secret`] holds a value that must not be shown and
+//! may change while a process runs, and [`text`] reads files as editors and shells save them.
 
 pub mod address;
 pub mod parse;
-pub mod pools;
 mod secret;
 pub mod security;
 pub mod text;

@@ -13,12 +13,11 @@ use std::time::Duration;
 
 use tercet_commands::EventClasses;
 use tercet_common::WorkerId;
-pub use tercet_common::memory::{Headroom, MemoryLimits};
+pub use tercet_common::memory::{Headroom, MemoryLimits, PoolSizes};
 pub use tercet_maxmemory::eviction::{EvictionOrder, EvictionPolicy};
 pub use tercet_settings::Secret;
 use tercet_settings::address::{self, listen};
 use tercet_settings::parse::*;
-pub use tercet_settings::pools::PoolSizes;
 use tercet_settings::security::*;
 use tercet_settings::units::{bytes, duration};
 use tercet_settings::{Setting, settings};

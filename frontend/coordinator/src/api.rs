@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 pub use tercet_common::RowId;
-use tercet_common::memory::Headroom;
+use tercet_common::memory::{Headroom, PoolSizes};
 use tercet_common::{
     Content, DataType, Database, Databases, Key, KeyFilter, ListedKey, PartitionId, Row, UnixMillis,
 };
@@ -21,7 +21,6 @@ pub use tercet_core::op::{
     Busy, Change, Found, Loading, Op, OpError, ReadLevel, ReadOp, Update, WriteOp, Written,
 };
 use tercet_hub::{Caller, Hub};
-use tercet_settings::pools::PoolSizes;
 
 use super::announced::ValueDetail;
 use super::engine::{Engine, ExpiryTimes, Fence};

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use tercet_settings::pools::PoolSizes;
+use tercet_common::memory::PoolSizes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::memory_budget::MemoryBudget;
