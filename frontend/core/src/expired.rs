@@ -137,6 +137,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn hidden_keys_expire_by_the_time_of_day_while_the_expiry_of_the_others_is_suspended() {
+        let keys = [Database::ZERO, Database::SCRIPTS].map(|database| Key::new(database, "k").unwrap());
+        let times = |clock: ExpiryClock| keys.each_ref().map(|key| clock.time_for(key).0);
+        let mut clock = ExpiryClock::at(UnixMillis(9));
+        assert_eq!(times(clock), [9, 9]);
+        clock.suspend_at(UnixMillis(2));
+        assert_eq!(times(clock), [2, 9]);
+    }
+
+    #[test]
     fn either_an_operation_or_a_collection_announces_an_expiry() {
         let (mut expired, at) = (ExpiredKeys::default(), UnixMillis(5));
         let [a, b] = ["a", "b"].map(|name| Key::new(Database::ZERO, name).unwrap());

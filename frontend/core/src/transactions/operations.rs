@@ -171,6 +171,9 @@ impl Update for Operation {
 }
 
 /// Starts register operations, and has the result of each sent to the inbox.
+///
+/// Invariant: each operation that reaches a core ends in one [`Event::Ended`] with its purpose, and none is parked at a
+/// pinned key, where it would wait for the transactions that wait for it.
 pub(super) struct Operations {
     inbox: Inbox,
 }
@@ -232,4 +235,136 @@ impl Operations {
 /// Submits an operation at once, although its key may be pinned.
 pub(super) fn submit(cores: &mut impl Cores, op: WriteOp) {
     cores.with(op.key.partition(), |core| core.submit_past_pin(op));
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::{self, Receiver};
+
+    use tercet_common::value::{Open, Rope};
+    use tercet_common::{ReplicaRequest, Value};
+
+    use super::super::testing::{core, key, millis, row};
+    use super::*;
+    use crate::{Completion, Core};
+
+    const NOW: UnixMillis = UnixMillis(10);
+
+    fn operations() -> (Operations, Receiver<OperationResult>) {
+        let (tell, told) = mpsc::channel();
+        let inbox = move |event| match event {
+            Event::Ended(result) => tell.send(result).unwrap(),
+            _ => panic!("operations report only their ends"),
+        };
+        (Operations::new(Arc::new(inbox)), told)
+    }
+
+    fn deliver(core: &mut Core) {
+        core.out.completions.drain(..).for_each(Completion::deliver);
+    }
+
+    fn ballot(seq: u64) -> Ballot {
+        Ballot { seq, ..Ballot::ZERO }
+    }
+
+    fn version(seq: u64, content: Content) -> Row {
+        Row { ballot: ballot(seq), content, ..Row::clone(&row("k", None)) }
+    }
+
+    /// Applies a write to `current`, and acknowledges it under the ballot 9.
+    fn run(write: Write, current: Option<&Row>) -> (Change, OperationResult) {
+        let (operations, ended) = operations();
+        let mut update = operations.prepare(key("k"), write, Purpose::Head, false).update;
+        let change = update.apply(current, NOW);
+        update.finish(Ok(Written { ballot: ballot(9), ..Written::default() }));
+        (change, ended.try_recv().unwrap())
+    }
+
+    #[test]
+    fn each_operation_passes_the_pins_and_ends_once_with_its_purpose() {
+        let ((operations, ended), core) = (operations(), &mut core());
+        let partition = key("a").partition();
+        [key("a"), key("b"), names::probe(partition, 0)].into_iter().for_each(|key| core.pins.pin(key));
+        operations.start(core, key("a"), Write::Nothing { whole: true }, Purpose::Commit(7));
+        operations.delete(core, key("b"), true);
+        operations.probe(core, partition, 3);
+        core.look_up();
+        let free = names::probe(partition, 1);
+        let is_probe = |request: &_| matches!(request, ReplicaRequest::Get { key, .. } if *key == free);
+        assert!(core.out.sends.iter().any(|send| is_probe(&send.request)));
+        for time in (0..60_000).step_by(100) {
+            core.at(millis(time), NOW);
+            core.tick();
+        }
+        assert_eq!((core.out.parked.len(), core.out.internal_operations), (0, 3));
+        deliver(core);
+        let mut purposes =
+            Vec::from_iter(ended.try_iter().map(|ended| match (ended.purpose, ended.result) {
+                (Purpose::Commit(7), Err(_)) => "commit",
+                (Purpose::Cleanup, Err(_)) => "cleanup",
+                (Purpose::Probe(3), Err(_)) => "probe",
+                _ => "other",
+            }));
+        purposes.sort_unstable();
+        assert_eq!(purposes, ["cleanup", "commit", "probe"]);
+    }
+
+    #[test]
+    fn a_seal_puts_only_the_version_that_it_names() {
+        let stored = version(5, Content::string("v", None));
+        let seal = |seq| {
+            let (change, ended) = run(Write::Seal { ballot: ballot(seq), is_open: false }, Some(&stored));
+            (change, ended.result.err())
+        };
+        assert_eq!(seal(5), (Change::Write(stored.content.clone()), None));
+        assert_eq!(seal(4), (Change::Keep, Some(CommitError::Again)));
+    }
+
+    #[test]
+    fn a_repeated_edit_or_quarantine_changes_nothing_more() {
+        let (old, expires_at) = (Content::string("v", None), Some(UnixMillis(99)));
+        let edit = |current: Option<Row>| {
+            let write = Write::Edit { base: None, edits: Vec::new(), expires_at, unless: Some(ballot(5)) };
+            run(write, current.as_ref()).0
+        };
+        assert_eq!(edit(Some(version(4, old.clone()))), Change::Write(old.expiring(expires_at)));
+        assert_eq!(edit(Some(version(5, old.clone()))), Change::Write(old.clone()));
+        assert_eq!(edit(None), Change::Write(Content::Tombstone));
+
+        let kept = Content::quarantined(DataType::String, b"v", b"steps");
+        for stored in [old, kept.clone()] {
+            let (change, _) = run(Write::Quarantine(b"steps".to_vec()), Some(&version(5, stored)));
+            assert_eq!(change, Change::Write(kept.clone()));
+        }
+    }
+
+    #[test]
+    fn a_read_gets_the_confirmed_ballot_unless_its_expired_version_may_have_been_replaced() {
+        let read = |seq, expires_at| {
+            let stored = version(seq, Content::string("v", expires_at));
+            let (change, ended) = run(Write::Nothing { whole: true }, Some(&stored));
+            assert_eq!(change, Change::Keep);
+            ended.result.map(|_| ended.row.unwrap().ballot)
+        };
+        assert_eq!(read(5, None), Ok(ballot(9)));
+        assert_eq!(read(9, Some(UnixMillis(1))), Ok(ballot(9)));
+        assert_eq!(read(5, Some(UnixMillis(1))), Err(CommitError::Again));
+    }
+
+    #[test]
+    fn written_pages_keep_the_expiry_of_their_version_and_a_failure_gives_no_row() {
+        let ((operations, ended), core) = (operations(), &mut core());
+        let open = Arc::new(Open::made(Value::Rope(Rope::from(&b"bytes"[..]))));
+        let unwritten = Arc::new(version(5, Content::Open { open, expires_at: Some(NOW) }));
+        let root = |expires_at| Content::string("root", expires_at);
+        for (packed, expected) in [(Some(root(None)), Some(version(5, root(Some(NOW))))), (None, None)] {
+            operations.write_pages(core, unwritten.clone(), Purpose::Pages(7));
+            let waiter = core.out.packings.pop().unwrap().waiter;
+            core.packed(waiter, packed);
+            deliver(core);
+            let OperationResult { purpose, row, .. } = ended.try_recv().unwrap();
+            assert!(matches!(purpose, Purpose::Pages(7)));
+            assert_eq!(row.as_deref(), expected.as_ref());
+        }
+    }
 }
