@@ -65,6 +65,11 @@ fn properties_that_steer_sessions_and_access_belong_to_the_intended_commands() {
         (Property::OnDatabase(FlushAll), "flushall"),
         (Property::OnDatabase(Swap), "swapdb"),
         (
+            Property::Diagnostic,
+            "command command|count command|docs command|getkeys command|getkeysandflags command|help command|info \
+             command|list info role time",
+        ),
+        (
             Property::NeedsConnection,
             "auth client|reply discard exec hello multi psync punsubscribe quit reset sunsubscribe sync \
              unsubscribe watch",
