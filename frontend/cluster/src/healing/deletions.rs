@@ -19,8 +19,7 @@ const OVERDUE_TOMBSTONES_MAX: usize = 200_000;
 ///
 /// Invariant: every acknowledged tombstone counts in its throttle, and no two of the locks are held together.
 pub(crate) struct Deletions {
-    /// The healing tasks take partitions out of this backlog, and put back what they could not collect.
-    pub(super) tombstones: Mutex<Tombstones>,
+    tombstones: Mutex<Tombstones>,
     collection: Mutex<Throttle>,
     expiry: Mutex<Throttle>,
 }
@@ -34,8 +33,13 @@ impl Deletions {
     /// Records the keys whose tombstones a quorum has acknowledged.
     pub(crate) fn deleted(&self, keys: &[Key]) {
         self.collection.lock().added += keys.len() as u64;
-        let mut tombstones = self.tombstones.lock();
-        keys.iter().for_each(|key| tombstones.add(RowId::of(key)));
+        self.with_tombstones(|tombstones| keys.iter().for_each(|key| tombstones.add(RowId::of(key))));
+    }
+
+    /// Lends the backlog to the healing tasks, which take partitions out and put back what they could not collect.
+    /// `work` runs under its lock, so it must not call this type.
+    pub(super) fn with_tombstones<T>(&self, work: impl FnOnce(&mut Tombstones) -> T) -> T {
+        work(&mut self.tombstones.lock())
     }
 
     pub(super) fn collected(&self, tombstones: u64) {

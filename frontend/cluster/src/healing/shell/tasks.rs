@@ -20,7 +20,7 @@ use tercet_healing::positions::Positions;
 use tercet_healing::rotation::Rotation;
 use tercet_healing::schedule::{Ended, Kind, Schedule, Task, Tuning, Work};
 use tercet_healing::scrub::{self, Scrubbed};
-use tercet_healing::tombstones::Selection;
+use tercet_healing::tombstones::{Selection, Tombstones};
 use tercet_healing::{HealError, Peers};
 use tercet_membership::{MembersView, Seen};
 use tercet_ring::Partitions;
@@ -250,7 +250,7 @@ impl Tasks {
 
     fn schedule_collections(&mut self) {
         let (now, deletions) = (self.now(), &self.shard.healing.deletions);
-        let due = deletions.tombstones.lock().due();
+        let due = deletions.with_tombstones(Tombstones::due);
         due.into_iter().for_each(|partition| self.schedule.collect(partition, now));
         let (shard, peers) = (&self.shard, TaskPeers::new(&self.shard, None));
         self.schedule.hold_collections(|id| peers.stable(id).is_some_and(|group| peers.is_behind(&group)));
@@ -258,7 +258,8 @@ impl Tasks {
         // slow the writers are.
         let can_collect = self.called_for.is_empty()
             && self.workers.iter().all(|worker| self.shard.workers.is_available(*worker));
-        let overdue = deletions.tombstones.lock().overdue(|id| can_collect && !self.schedule.is_held(id));
+        let overdue =
+            deletions.with_tombstones(|it| it.overdue(|id| can_collect && !self.schedule.is_held(id)));
         // A backlog that a slow worker hinders is urgent but slows no writer, so no other condition shows it.
         let is_behind = deletions.note_overdue(overdue, !shard.slow_workers().is_empty());
         let outcome = if is_behind { Err("their collection waits for a slow worker") } else { Ok(()) };
@@ -349,7 +350,7 @@ impl Tasks {
                 Work::Copy { partition, joining } => run_copy(peers, instruments, partition, joining).boxed(),
                 Work::Compare { partition } => run_compare(peers, instruments, partition).boxed(),
                 Work::Collect { partition } => {
-                    let selection = self.shard.healing.deletions.tombstones.lock().take(partition);
+                    let selection = self.shard.healing.deletions.with_tombstones(|it| it.take(partition));
                     run_collect(peers, instruments, partition, selection).boxed()
                 }
                 Work::Scrub { partition } => {
@@ -427,7 +428,8 @@ impl Tasks {
                     self.shard.healing.suspects.compared(partition, is_waiting);
                 }
                 if compared.tombstones > 0 {
-                    self.shard.healing.deletions.tombstones.lock().counted(partition, compared.tombstones);
+                    let deletions = &self.shard.healing.deletions;
+                    deletions.with_tombstones(|it| it.counted(partition, compared.tombstones));
                     self.schedule.collect(partition, now);
                 }
                 if !compared.unsettled.is_empty() {
@@ -435,10 +437,10 @@ impl Tasks {
                 }
             }
             (Found::Collect(found), Work::Collect { partition }) if how == Ended::Done => {
-                self.shard.healing.deletions.tombstones.lock().put_back(partition, found.left);
+                self.shard.healing.deletions.with_tombstones(|it| it.put_back(partition, found.left));
             }
             (_, Work::Collect { partition }) => {
-                self.shard.healing.deletions.tombstones.lock().add_nameless(partition)
+                self.shard.healing.deletions.with_tombstones(|it| it.add_nameless(partition))
             }
             (Found::Delta(DeltaJob { targets, left_out, .. }, delta), _) => {
                 self.shard.healing.suspects.suspect(delta.later.iter().copied());
