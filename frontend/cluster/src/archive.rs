@@ -241,3 +241,79 @@ impl Source for ShardSource {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use tercet_common::Incarnation;
+    use tercet_config::Config;
+
+    use super::*;
+    use crate::cores::tests::{Stored, Unconnected, key};
+    use crate::workers::tests::config;
+
+    /// Nothing is written to `location`, because no test lets the shipper run.
+    fn archive(location: Option<&str>) -> (Unconnected, Arc<Archive>) {
+        let settings = Config { archive: location.map(|it| it.parse().unwrap()), ..Config::new(Vec::new()) };
+        let context =
+            Context::new(Arc::new(settings), Incarnation(1), Default::default(), Default::default());
+        let shard = Unconnected::with(Arc::new(context));
+        shard.form();
+        let Unconnected { context, workers, cores, .. } = &shard;
+        let transactor = Transactor::new(context, cores);
+        let scans = Scans::new(context, workers, cores, &transactor, &Arc::default(), Box::new(|| None));
+        let archive = Archive::new(context, workers, cores, &transactor, &scans);
+        (shard, archive)
+    }
+
+    #[tokio::test]
+    async fn a_tenure_has_one_shipper_which_does_not_keep_it_alive() {
+        let (_shard, archive) = archive(None);
+        assert!(archive.spool().is_none());
+        let [first, second] = [1, 2].map(|epoch| {
+            drop(archive.run(&config(epoch, 0..3)));
+            archive.spool().unwrap()
+        });
+        assert!(Arc::ptr_eq(&first, &second));
+        let source = ShardSource(Arc::downgrade(&archive));
+        drop(archive);
+        assert_eq!(source.get(key()).now_or_never(), Some(Err(OpError::MOVING)));
+    }
+
+    #[tokio::test]
+    async fn only_a_configured_archive_has_a_status_and_is_waited_for() {
+        for location in [None, Some("/archive")] {
+            let (shard, archive) = archive(location);
+            let shown = || archive.status().map(|status| status.location);
+            let would_wait = || archive.catch_up(LAST_UPLOAD_TIMEOUT).now_or_never().is_none();
+            assert_eq!(shown().as_deref(), location);
+            drop(archive.run(&config(1, 0..3)));
+            assert_eq!(shown().as_deref(), location);
+            assert!(!would_wait(), "a tenure that has not recovered uploads nothing");
+            shard.context.readiness.open();
+            assert_eq!(would_wait(), location.is_some());
+            assert_eq!(archive.close(|| None).now_or_never(), location.is_none().then_some(Ok(())));
+        }
+    }
+
+    #[tokio::test]
+    async fn nothing_may_be_trimmed_before_the_retention_is_known_or_after_the_tenure() {
+        let ((_shard, archive), hour) = (archive(None), Duration::from_secs(3_600));
+        let source = ShardSource(Arc::downgrade(&archive));
+        assert_eq!(source.longest_retention(), Duration::MAX);
+        archive.keep_for(hour);
+        assert_eq!(source.longest_retention(), hour);
+        drop(archive);
+        assert_eq!(source.longest_retention(), Duration::MAX);
+    }
+
+    #[tokio::test]
+    async fn the_spool_can_be_written_and_read_while_clients_are_refused() {
+        let ((shard, archive), stored) = (archive(None), &mut Stored::default());
+        let (source, frame) = (ShardSource(Arc::downgrade(&archive)), Content::string("frame", None));
+        shard.context.readiness.stop();
+        assert_eq!(shard.serve(stored, source.put(key(), frame.clone())).await, Ok(()));
+        assert_eq!(shard.serve(stored, source.get(key())).await, Ok(Some(frame)));
+        assert_eq!(source.read(key(), ReadLevel::Quorum, true).await, Err(OpError::MOVING));
+    }
+}

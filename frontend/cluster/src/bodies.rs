@@ -54,6 +54,9 @@ const PAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 const REREADS_MAX: usize = 16;
 
 /// Carries out the transfers of large values.
+///
+/// Invariant: a transfer that has ended, in whichever way, leaves nothing in `uploads` or `opening`, and holds `memory`
+/// only through the bytes that it has returned.
 pub(super) struct Bodies {
     context: Arc<Context>,
     workers: Arc<Workers>,
@@ -537,4 +540,87 @@ async fn aside<T: Send + 'static>(run: impl FnOnce() -> T + Send + 'static) -> O
 fn with_bytes(row: &Row, data: Bytes) -> Row {
     let content = row.content.with_bytes(data);
     Row { key: row.key.clone(), ballot: row.ballot, clock: row.clock.clone(), content, checksum: None }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use tercet_common::pages::MemorySource;
+    use tercet_common::value::Set;
+    use tercet_common::{BodyId, Content, Incarnation, Value, WorkerId};
+
+    use super::*;
+    use crate::cores::tests::{Unconnected, key, row};
+
+    /// Returns the transfers of a shard whose workers are out of reach.
+    fn bodies() -> (Unconnected, Arc<Bodies>) {
+        let shard = Unconnected::new();
+        shard.form();
+        let pager = Pager::new(shard.context.me, 0, Arc::<MemorySource>::default());
+        let bodies = Bodies::new(&shard.context, &shard.workers, &shard.cores, &pager);
+        (shard, bodies)
+    }
+
+    fn body() -> Body {
+        Body::new(BodyId::new(Incarnation(1), 1), 2 * INLINE_BYTES_MAX as u64)
+    }
+
+    fn large(data_type: DataType) -> Row {
+        row(Content::Large { data_type, body: body(), expires_at: None })
+    }
+
+    /// Delivers a core's answer to a read that has found `row`, and returns the content that the reader gets.
+    async fn read(bodies: &Arc<Bodies>, row: Row, whole: bool) -> Result<Content, OpError> {
+        let result = Ok(Some(Found { row: Arc::new(row), source: WorkerId::new("w0").unwrap() }));
+        let deliver = |done| bodies.deliver(Completion::Read { done, result, whole, since: Duration::ZERO });
+        Ok(outcome(OpError::MOVING, deliver).await?.unwrap().row.content.clone())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_read_that_needs_the_bytes_of_a_body_waits_for_the_workers() {
+        let (_shard, bodies) = bodies();
+        for (row, whole) in [(row(Content::string("v", None)), true), (large(DataType::String), false)] {
+            assert_eq!(read(&bodies, row.clone(), whole).now_or_never(), Some(Ok(row.content)));
+        }
+        assert_eq!(read(&bodies, large(DataType::String), true).await, Err(OpError::ReadUnavailable));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn readers_of_a_collection_take_turns_and_use_what_was_decoded_meanwhile() {
+        let ((shard, bodies), row) = (bodies(), large(DataType::Set));
+        let set = Value::Set(["member".to_owned().into()].into_iter().collect::<Set>());
+        let open = Arc::new(Open::decode(DataType::Set, &set.encode()).unwrap());
+        let decode_meanwhile = async {
+            // The time is paused, so this ends once both readers wait.
+            tokio::time::sleep(RETRY_MIN).await;
+            assert_eq!(bodies.opening.lock().len(), 1);
+            shard.cores.with_partition(key().partition(), |core| core.keep_open(&row, open.clone()));
+        };
+        let reader = || read(&bodies, row.clone(), true);
+        let (first, second, ()) = tokio::join!(biased; reader(), reader(), decode_meanwhile);
+        assert_eq!(first, Err(OpError::ReadUnavailable));
+        assert!(Arc::ptr_eq(second.unwrap().open().unwrap(), &open));
+        assert!(bodies.opening.lock().is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_range_that_would_not_fit_a_row_needs_memory_and_a_failure_gives_it_back() {
+        let ((_shard, bodies), row) = (bodies(), large(DataType::String));
+        let fetch = |len| bodies.bytes(&row, 0..len);
+        assert_eq!(fetch(INLINE_BYTES_MAX + 1).await, Err(OpError::ReadUnavailable));
+        let _all = bodies.memory.reserve(usize::MAX, Duration::from_secs(1)).await.unwrap();
+        assert_eq!(fetch(INLINE_BYTES_MAX + 1).await, Err(OpError::Busy(Busy::Memory)));
+        assert_eq!(fetch(INLINE_BYTES_MAX).await, Err(OpError::ReadUnavailable));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn healing_does_not_repeat_an_upload_until_that_has_failed() {
+        let ((shard, bodies), key) = (bodies(), key());
+        let (group, data) = (shard.workers.group(key.partition()).unwrap(), vec![0; body().len as usize]);
+        let mut upload = Box::pin(bodies.clone().bring(&key, body(), data.into(), &group));
+        assert!(tokio::time::timeout(RETRY_MIN, &mut upload).await.is_err());
+        assert_eq!(bodies.provide(0, &key, body()).now_or_never(), Some(false));
+        assert_eq!((upload.await, bodies.pieces_moved()), (false, 0));
+        assert_eq!(bodies.provide(0, &key, body()).now_or_never(), None);
+    }
 }

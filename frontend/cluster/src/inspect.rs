@@ -26,6 +26,9 @@ use crate::workers::Workers;
 const FEED_OPEN_FOR: Duration = Duration::from_secs(60);
 
 /// Serves change feeds, and keeps what they need between two looks at the journals.
+///
+/// Invariant: a worker is looked up by its id and the uuid of its data, so that a place in one journal is never taken
+/// for a place in that of its replacement.
 pub(crate) struct Inspector {
     membership: Arc<MembershipHandle>,
     workers: Arc<Workers>,
@@ -167,5 +170,69 @@ impl Inspect for Inspector {
     fn unapplied(&self) -> BoxFuture<'_, Result<Vec<LoggedKey>, OpError>> {
         let selection = Selection::all(transactions::Changes::Unapplied, Databases::ALL);
         Box::pin(async move { Ok(self.transactor.unapplied(selection).await?.keys) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use tercet_config::{Config, RingWorker};
+    use tercet_coordinator::api::Loading;
+
+    use super::*;
+    use crate::cores::tests::{Unconnected, key};
+    use crate::workers::tests::config;
+
+    /// Returns the inspector of a shard that has not formed, and whose workers never register.
+    async fn inspector() -> (Unconnected, Arc<Inspector>) {
+        let (shard, ring) = (Unconnected::new(), config(1, 0..3));
+        let listed =
+            |member: &Member| RingWorker { id: member.id.clone(), virtual_nodes: 32, zone: String::new() };
+        let settings = Config::new(ring.members.iter().map(listed).collect());
+        let settings = Config { grpc_listen: (Ipv4Addr::LOCALHOST, 0).into(), ..settings };
+        let membership = tercet_membership::start(&settings, shard.context.me, Default::default()).await;
+        let transactor = Transactor::new(&shard.context, &shard.cores);
+        let inspector = Inspector::new(&Arc::new(membership.unwrap()), &shard.workers, &transactor);
+        (shard, inspector)
+    }
+
+    #[tokio::test]
+    async fn a_worker_with_other_data_is_not_taken_for_the_member() {
+        let (shard, inspector) = inspector().await;
+        assert!(inspector.ring().is_none());
+        shard.form();
+        let member = inspector.ring().unwrap().members[1].clone();
+        let replacement = Member { uuid: "other".to_owned(), ..member.clone() };
+        assert_eq!([&member, &replacement].map(|worker| inspector.find(worker)), [Some(1), None]);
+    }
+
+    #[tokio::test]
+    async fn silence_is_not_shown_as_an_empty_journal_or_a_missing_row() {
+        let (shard, inspector) = inspector().await;
+        shard.form();
+        let (member, key) = (&inspector.ring().unwrap().members[0].clone(), key());
+        assert_eq!((inspector.journal_end(member), inspector.answered_end(member)), (None, None));
+        assert!(inspector.journal(member, 0).await.is_none());
+        assert_eq!(inspector.rows(member, key.partition(), &[key.hash()]).await, None);
+        assert_eq!(inspector.unapplied().await.err(), Some(OpError::Loading(Loading::Recovering)));
+    }
+
+    #[tokio::test]
+    async fn the_name_of_a_deleted_key_can_be_found_by_its_hash() {
+        let ((_shard, inspector), key) = (inspector().await, key());
+        assert_eq!(inspector.names().get(key.hash()), None);
+        inspector.remember_names([&key]);
+        assert_eq!(inspector.names().get(key.hash()), Some(key));
+    }
+
+    #[tokio::test]
+    async fn a_feed_counts_as_open_for_a_while_after_each_look() {
+        let (_shard, inspector) = inspector().await;
+        assert!(!inspector.has_change_feed());
+        inspector.note_feed();
+        assert!(inspector.has_change_feed());
+        *inspector.feed_polled_at.lock() = Instant::now().checked_sub(FEED_OPEN_FOR);
+        assert!(!inspector.has_change_feed());
     }
 }

@@ -19,7 +19,7 @@ impl Cluster {
         }
         let (ring, new) = self.workers.enroll(config, &self.context);
         for peer in &new {
-            self.instruments.add_worker(&peer.id);
+            self.instruments.add_worker(peer.ix, &peer.id);
             self.repairs.add_worker(&peer.id);
         }
         if let Some(before) = before {

@@ -1,7 +1,10 @@
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use futures_util::FutureExt;
-use tercet_common::Database;
+use tercet_common::message::ReplicaVersion;
 use tercet_common::pages::Source;
+use tercet_common::{Ballot, Content, Database, Epoch, Refusal, ReplicaRequest, Row, VectorClock};
 use tercet_coordinator::api::{Loading, OpError, ReadLevel, ReadOp};
 use tercet_core::Completion;
 
@@ -29,18 +32,64 @@ impl Source for NoPages {
     }
 }
 
+/// Stands in for replicas that all hold the same rows.
+#[derive(Default)]
+pub(crate) struct Stored {
+    pub(crate) rows: BTreeMap<Key, Row>,
+    pub(crate) refuses_puts: bool,
+}
+
+impl Stored {
+    fn reply(&mut self, request: &ReplicaRequest) -> ReplicaReply {
+        match request {
+            ReplicaRequest::Prepare { .. } => {
+                ReplicaReply::Prepared { vector: VectorClock::new(), highest: Ballot::ZERO }
+            }
+            ReplicaRequest::Put { row } if !self.refuses_puts => {
+                self.rows.insert(row.key.clone(), row.clone());
+                ReplicaReply::Stored
+            }
+            ReplicaRequest::Get { key, .. } | ReplicaRequest::GetForWrite { key, .. } => {
+                let row = self.rows.get(key).cloned();
+                let ballot = row.as_ref().map_or(Ballot::ZERO, |row| row.ballot);
+                ReplicaReply::Version(Box::new(ReplicaVersion { ballot, row, gc_threshold: Ballot::ZERO }))
+            }
+            _ => ReplicaReply::Refused(Refusal::Busy),
+        }
+    }
+}
+
+/// Answers a core's requests before they reach the links. Those without a reply stay in its outbox.
+fn answer(core: &mut Core, mut reply: impl FnMut(WorkerIx, &ReplicaRequest) -> Option<ReplicaReply>) {
+    let mut unanswered = Vec::new();
+    while !core.out.sends.is_empty() {
+        for send in take(&mut core.out.sends) {
+            match reply(send.worker, &send.request) {
+                Some(reply) => core.reply(send.call, reply),
+                None => unanswered.push(send),
+            }
+        }
+    }
+    core.out.sends = unanswered;
+}
+
 /// Cores whose links are never connected.
 pub(crate) struct Unconnected {
     pub(crate) context: Arc<Context>,
+    pub(crate) workers: Arc<Workers>,
     pub(crate) cores: Arc<Cores>,
     _outputs: Arc<dyn Outputs>,
 }
 
 impl Unconnected {
     pub(crate) fn new() -> Self {
-        let (context, outputs) = (Context::for_tests(), Arc::new(Delivery) as Arc<dyn Outputs>);
-        let cores = Arc::new(Cores::new(context.clone(), Arc::default(), Arc::downgrade(&outputs)));
-        Self { context, cores, _outputs: outputs }
+        Self::with(Context::for_tests())
+    }
+
+    pub(crate) fn with(context: Arc<Context>) -> Self {
+        let (workers, outputs) = (Arc::<Workers>::default(), Arc::new(Delivery) as Arc<dyn Outputs>);
+        let cores = Arc::new(Cores::new(context.clone(), workers.clone(), Arc::downgrade(&outputs)));
+        Self { context, workers, cores, _outputs: outputs }
     }
 
     pub(crate) fn form(&self) {
@@ -48,10 +97,38 @@ impl Unconnected {
         self.cores.form(&ring, &peers, &Pager::new(self.context.me, 1 << 20, Arc::new(NoPages)));
         self.cores.workers.adopt(ring);
     }
+
+    /// Runs `work`, and takes each operation that it starts to its end with the replies of `stored`. The cores see
+    /// the workers only meanwhile, so no request gets into a link. Their time skips from timer to timer.
+    pub(crate) async fn serve<T>(&self, stored: &mut Stored, work: impl Future<Output = T>) -> T {
+        let mut work = Box::pin(work);
+        loop {
+            if let Some(output) = work.as_mut().now_or_never() {
+                return output;
+            }
+            self.cores.each(|core| {
+                (0..3).for_each(|worker| core.peer(worker, true));
+                loop {
+                    answer(core, |_, request| Some(stored.reply(request)));
+                    let Some(at) = core.next_timer().filter(|_| core.in_flight() != (0, 0, 0)) else { break };
+                    core.at(at, UnixMillis::now());
+                    core.tick();
+                }
+                (0..3).for_each(|worker| core.peer(worker, false));
+            });
+            tokio::task::yield_now().await;
+        }
+    }
 }
 
-fn key() -> Key {
+pub(crate) fn key() -> Key {
     Key::new(Database::ZERO, "k").unwrap()
+}
+
+/// Returns a version of [`key`] from before the cores' first term. It has no checksum.
+pub(crate) fn row(content: Content) -> Row {
+    let ballot = Ballot { epoch: Epoch(1), seq: 1, ..Ballot::ZERO };
+    Row { key: key(), ballot, clock: VectorClock::new(), content, checksum: None }
 }
 
 #[test]

@@ -11,6 +11,8 @@ use tercet_ring::ring_change::{Loss, Shortfall, Wait};
 
 /// The state of the current ring change and of the healing tasks, as the status shows it. The
 /// healing tasks update it.
+///
+/// Invariant: the figures of a ring change count only what was reported between its beginning and its end.
 #[derive(Default)]
 pub(crate) struct Progress(Mutex<Figures>);
 
@@ -113,5 +115,33 @@ impl Progress {
 
     pub(crate) fn heals(&self, status: HealingStatus) {
         self.0.lock().healing = status;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sent(rows: u64) -> Copied {
+        Copied { rows, bytes: 10 * rows, ..Copied::default() }
+    }
+
+    #[test]
+    fn a_ring_change_counts_each_row_once_and_only_while_it_lasts() {
+        let progress = Progress::default();
+        let copy = || {
+            progress.sent(&sent(0), &sent(2));
+            progress.sent(&sent(2), &sent(5));
+            progress.copied();
+        };
+        let shown = || progress.status().0.change.map(|it| (it.copied, it.copies, it.rows, it.bytes));
+        copy();
+        assert_eq!((shown(), progress.is_changing()), (None, false));
+        progress.began("w4 comes in".to_owned(), 3);
+        (0..2).for_each(|_| copy());
+        assert_eq!((shown(), progress.is_changing()), (Some((2, 3, 10, 100)), true));
+        let (what, _, copied, total) = progress.ended().unwrap();
+        assert_eq!((what.as_str(), copied, total), ("w4 comes in", 2, sent(10)));
+        assert_eq!((shown(), progress.ended()), (None, None));
     }
 }

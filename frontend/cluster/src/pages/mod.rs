@@ -39,6 +39,8 @@ const WINDOW_BYTES: usize = 1024 * 1024;
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reads, writes and sweeps the pages of a shard's paged values.
+///
+/// Invariant: a value gets its new root only once a quorum has each of its pages, and its key is then due for a sweep.
 pub(super) struct Pages {
     context: Arc<Context>,
     cores: Arc<Cores>,
@@ -184,5 +186,74 @@ impl Pages {
         send(unsent, 0)?;
         self.ledger.sweep_soon(key);
         write.finish().ok().map(Arc::new)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_common::value::Set;
+    use tercet_common::{DataType, RowId, Value};
+    use tokio::sync::oneshot;
+
+    use super::*;
+    use crate::cores::tests::{Stored, Unconnected, key};
+
+    fn pages(shard: &Unconnected) -> Arc<Pages> {
+        Pages::new(&shard.context, &shard.cores, &Transactor::new(&shard.context, &shard.cores))
+    }
+
+    fn formed() -> (Unconnected, Arc<Pages>) {
+        let shard = Unconnected::new();
+        shard.form();
+        let pages = pages(&shard);
+        (shard, pages)
+    }
+
+    fn set() -> Value {
+        Value::Set((0..3_000).map(|n| format!("member {n}").into()).collect::<Set>())
+    }
+
+    /// Writes the pages of [`set`], and returns the content that the waiting commit is given.
+    async fn pack(pages: &Arc<Pages>) -> Option<Content> {
+        let (tell, told) = oneshot::channel();
+        let open = Arc::new(Open::decode(DataType::Set, &set().encode()).unwrap());
+        let waiter = Waiter::Commit(Box::new(move |packed| drop(tell.send(packed))));
+        pages.clone().pack(Packing { key: key(), open, waiter }).await;
+        told.await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_root_names_pages_that_the_workers_have_and_its_key_is_due_for_a_sweep() {
+        let ((shard, writer), stored) = (formed(), &mut Stored::default());
+        let packed = shard.serve(stored, pack(&writer)).await.unwrap();
+        assert!(stored.rows.len() > 1);
+        assert_eq!(writer.moved(), stored.rows.len() as u64);
+        assert_eq!(writer.ledger.take_due(), [RowId::of(&key())].into());
+
+        let (reader, (data_type, root)) = (pages(&shard), packed.open().unwrap().root(&key()).unwrap());
+        let cold = Open::from_root(reader.pager(), &key(), data_type, &root).unwrap();
+        let read = shard.serve(stored, with_pages(move || cold.value().encode())).await;
+        assert!(read.unwrap() == set().encode() && reader.moved() > 1);
+    }
+
+    #[tokio::test]
+    async fn a_value_whose_pages_are_refused_gets_no_root() {
+        let ((shard, pages), stored) = (formed(), &mut Stored { refuses_puts: true, ..Stored::default() });
+        assert!(shard.serve(stored, pack(&pages)).await.is_none());
+    }
+
+    #[tokio::test]
+    async fn a_missing_page_counts_as_lost_unless_it_was_swept_or_the_tenure_is_over() {
+        let ((shard, pages), stored) = (formed(), &mut Stored::default());
+        let source = Arc::new(Replicas { pages: Arc::downgrade(&pages), runtime: Some(Handle::current()) });
+        let read = || {
+            let source = source.clone();
+            with_pages(move || source.read(vec![key()]))
+        };
+        assert_eq!(shard.serve(stored, read()).await, Ok(Some(vec![Bytes::new()])));
+        pages.ledger.note_swept(&[key()]);
+        assert_eq!(shard.serve(stored, read()).await, Ok(None));
+        drop(pages);
+        assert_eq!((source.pages.strong_count(), read().await), (0, Ok(None)));
     }
 }
