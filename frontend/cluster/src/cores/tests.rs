@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use tercet_changes::{Event, Filter};
 use tercet_common::message::ReplicaVersion;
 use tercet_common::pages::Source;
 use tercet_common::{Ballot, Content, Database, Epoch, Refusal, ReplicaRequest, Row, VectorClock};
@@ -166,6 +167,34 @@ async fn the_end_answers_the_operations_that_are_open() {
     assert_eq!(shard.cores.load.total(), 1);
     shard.cores.end();
     assert_eq!(read.await.err(), Some(OpError::MOVING));
+}
+
+/// Only worker 0 has the version, and without a checksum, so the base read also asks worker 2. The refusal by that
+/// link's queue ends the read, while the core's requests are being queued.
+#[tokio::test]
+async fn an_in_doubt_base_is_reported_if_a_full_queue_ends_its_read() {
+    let shard = Unconnected::new();
+    shard.form();
+    shard.workers.roster.get(2).unwrap().link.limit_queues(0);
+    let follower = shard.context.hub.changes().add_reader(Filter::Followers { databases: 1 });
+    let (start, mut replicas) = (follower.end(), <[Stored; 3]>::default());
+    replicas[0].rows.insert(key(), row(Content::string("in doubt", None)));
+
+    let before_queueing = shard.cores.with_partition(key().partition(), |core| {
+        (0..3).for_each(|worker| core.peer(worker, true));
+        core.seal(key(), drop);
+        answer(core, |worker, request| match (worker, request) {
+            (2, ReplicaRequest::GetForWrite { .. }) => None,
+            _ => Some(replicas[usize::from(worker)].reply(request)),
+        });
+        (Vec::from_iter(core.out.sends.iter().map(|send| send.worker)), core.out.in_doubt_bases.len())
+    });
+    assert_eq!(before_queueing, Some((vec![2], 0)));
+
+    let heard = follower.all_ended(start).await;
+    let events = Vec::from_iter(heard.events().map(|(event, _)| event));
+    assert!(matches!(events[..], [Event::Doubt(doubted)] if *doubted == key()), "{} events", events.len());
+    assert!(shard.cores.being_written().contains(&(key().partition(), 0)), "the base is put again");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 6)]
