@@ -4,7 +4,7 @@
 //! dirty ─written─▶ stored and in memory ◀─loaded / evicted─▶ stored
 //! ```
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -48,6 +48,8 @@ pub(super) struct Node {
     /// it.
     first: SmallVec<[u8; 32]>,
     state: Mutex<State>,
+    /// The [sum](super::Tree::sum) over the node's records, once it is known. It outlives an eviction, but no edit.
+    pub(super) sum: OnceLock<usize>,
 }
 
 enum State {
@@ -93,13 +95,13 @@ impl Child {
         let ((count, bytes), height) = (totals(&children), height_above(&children));
         let first = SmallVec::from_slice(children[0].first());
         let state = State::Dirty { children: Arc::new(children), base: (height == 0).then(Arc::default) };
-        Self { count, bytes, link: Link::Node(Arc::new(Node { height, first, state: state.into() })) }
+        Self { count, bytes, link: Node::link(height, first, state) }
     }
 
     pub(super) fn stored(first: &[u8], count: usize, bytes: usize, pin: Arc<Pin>) -> Self {
         let (height, first) = (pin.location.height, SmallVec::from_slice(first));
-        let state = State::Stored { pin, loaded: None, is_used: false }.into();
-        Self { count, bytes, link: Link::Node(Arc::new(Node { height, first, state })) }
+        let state = State::Stored { pin, loaded: None, is_used: false };
+        Self { count, bytes, link: Node::link(height, first, state) }
     }
 
     pub(super) fn first(&self) -> &[u8] {
@@ -142,6 +144,10 @@ impl Child {
 }
 
 impl Node {
+    fn link(height: u8, first: SmallVec<[u8; 32]>, state: State) -> Link {
+        Link::Node(Arc::new(Self { height, first, state: state.into(), sum: OnceLock::new() }))
+    }
+
     /// Estimates the node's memory in bytes, including its pin but not its children.
     fn own_bytes(&self) -> usize {
         512 + self.first.len()
@@ -239,9 +245,10 @@ pub(super) fn open(siblings: &[Child], nth: usize) -> Arc<Children> {
 /// stored is first replaced by a dirty copy.
 pub(super) fn edit<T>(siblings: &mut [Child], nth: usize, change: impl FnOnce(&mut Children) -> T) -> T {
     if let Child { count, bytes, link: Link::Node(node) } = &mut siblings[nth]
-        && let Some(Node { first, state, .. }) = Arc::get_mut(node)
+        && let Some(Node { first, state, sum, .. }) = Arc::get_mut(node)
         && let State::Dirty { children, .. } = state.get_mut()
     {
+        sum.take();
         let result = change(Arc::make_mut(children));
         (*count, *bytes) = totals(children);
         *first = SmallVec::from_slice(children[0].first());
@@ -261,8 +268,7 @@ pub(super) fn edit<T>(siblings: &mut [Child], nth: usize, change: impl FnOnce(&m
     siblings[nth].link = Link::Block(Bytes::new());
     let result = change(Arc::make_mut(&mut children));
     let ((count, bytes), first) = (totals(&children), SmallVec::from_slice(children[0].first()));
-    let node = Node { height, first, state: State::Dirty { children, base }.into() };
-    siblings[nth] = Child { count, bytes, link: Link::Node(Arc::new(node)) };
+    siblings[nth] = Child { count, bytes, link: Node::link(height, first, State::Dirty { children, base }) };
     result
 }
 

@@ -42,6 +42,35 @@ fn descend<T>(
     }
 }
 
+/// Does the work of [`Tree::sum`] for some siblings, among whose records `ranks` count.
+fn sum(children: &[Child], mut ranks: Range<usize>, measure: &mut impl FnMut(&[u8]) -> usize) -> usize {
+    spend(DESCENT_WORK + children.len() / 8);
+    let mut total = 0;
+    for (nth, child) in children.iter().enumerate() {
+        let own = ranks.start..ranks.end.min(child.count);
+        ranks = ranks.start.saturating_sub(child.count)..ranks.end.saturating_sub(child.count);
+        let is_whole = own.len() == child.count;
+        total += match &child.link {
+            _ if own.is_empty() => 0,
+            Link::Block(block) => {
+                spend(sizes().block_records_max / 4 + block.len() / BYTES_PER_WORK);
+                measure(if is_whole {
+                    block
+                } else {
+                    &block[offset(block, own.start)..offset(block, own.end)]
+                })
+            }
+            Link::Node(_) if !is_whole => sum(&open(children, nth), own, measure),
+            // The sum is made outside the cell, where it would block other threads while it waits for a page.
+            Link::Node(node) => node.sum.get().copied().unwrap_or_else(|| {
+                let below = sum(&open(children, nth), own, measure);
+                *node.sum.get_or_init(|| below)
+            }),
+        };
+    }
+    total
+}
+
 /// Finds the child that holds the record with this rank, or the last child if the rank is past the end. Returns the
 /// child's index, and the rank of its first record.
 pub(super) fn locate(children: &[Child], rank: usize) -> (usize, usize) {
@@ -177,16 +206,10 @@ impl Tree {
         found
     }
 
-    /// Lends the encoded records from the first of these ranks to the end of its block, with the number of ranks that
-    /// are left. `visit` returns how many records it has taken, at least one, and is called again for the rest.
-    pub(crate) fn for_each_encoded(&self, ranks: Range<usize>, mut visit: impl FnMut(&[u8], usize) -> usize) {
-        let (mut rank, end) = (ranks.start, ranks.end.min(self.len));
-        while rank < end {
-            rank += self.block_at(rank, |block, first| {
-                spend(sizes().block_records_max / 4 + block.len() / BYTES_PER_WORK);
-                visit(&block[offset(block, rank - first)..], end - rank)
-            });
-        }
+    /// Adds up `measure` over the records of these ranks, which it is lent in encoded runs. Each node remembers its own
+    /// sum, so a tree must always be given the same measure, and a further sum visits only what was edited since.
+    pub(crate) fn sum(&self, ranks: Range<usize>, mut measure: impl FnMut(&[u8]) -> usize) -> usize {
+        sum(self.root(), ranks, &mut measure)
     }
 
     /// Visits all records in order. Quicker than [`Self::iter`].

@@ -51,11 +51,13 @@ impl Rope {
     pub fn read(&self, range: Range<usize>) -> Bytes {
         let range = range.start.min(self.len)..range.end.min(self.len);
         spend(range.len() / CHUNK_BYTES);
-        let mut out = vec![0; range.len()];
+        let mut out = Vec::with_capacity(range.len());
         self.visit(range.clone(), |offset, chunk| {
-            out[offset - range.start..][..chunk.len()].copy_from_slice(chunk);
+            out.resize(offset - range.start, 0);
+            out.extend_from_slice(chunk);
             false
         });
+        out.resize(range.len(), 0);
         out.into()
     }
 
@@ -74,28 +76,24 @@ impl Rope {
     /// Returns the number of set bits in `range`, given a function that counts those of some bytes.
     ///
     /// Chunks are too short for vector instructions. So this counts whole blocks of them as they are encoded, and
-    /// subtracts the bits of their names and lengths.
+    /// subtracts the bits of their names and lengths. Nodes that were counted earlier are not read again.
     pub fn count_ones(&self, range: Range<usize>, count: impl Fn(&[u8]) -> usize) -> usize {
         let start = range.start.next_multiple_of(CHUNK_BYTES).min(range.end);
         let end = (range.end - range.end % CHUNK_BYTES).max(start);
-        let mut ones = count(&self.read(range.start..start)) + count(&self.read(end..range.end));
         let (rank_of, mut headers) = (|offset| self.chunks.search(&name(offset)).0, Vec::new());
-        self.chunks.for_each_encoded(rank_of(start)..rank_of(end), |block, wanted| {
+        let within = self.chunks.sum(rank_of(start)..rank_of(end), |chunks| {
             // Counting comes first, because it brings the block into the processor's cache.
-            ones += count(block);
-            let (mut rest, mut taken) = (block, 0);
+            let (ones, mut rest) = (count(chunks), chunks);
             headers.clear();
-            while taken < wanted && !rest.is_empty() {
+            while !rest.is_empty() {
                 let header: &[u8; CHUNK_HEADER_BYTES] = intact(rest.first_chunk().ok_or(Damaged));
                 headers.extend_from_slice(header);
                 let len = usize::from(header[CHUNK_HEADER_BYTES - 1]).wrapping_sub(1);
                 rest = intact(rest[CHUNK_HEADER_BYTES..].get(len..).ok_or(Damaged));
-                taken += 1;
             }
-            ones -= count(&headers) + count(rest);
-            intact(Some(taken).filter(|taken| *taken > 0).ok_or(Damaged))
+            ones - count(&headers)
         });
-        ones
+        count(&self.read(range.start..start)) + within + count(&self.read(end..range.end))
     }
 
     pub fn to_bytes(&self) -> Bytes {
@@ -212,7 +210,8 @@ mod tests {
                 model[offset..offset + bytes.len()].copy_from_slice(&bytes);
                 prop_assert!(rope.read(start..start + len).iter().eq(model.iter().skip(start).take(len)));
                 let count = |bytes: &[u8]| bytes.iter().map(|byte| byte.count_ones() as usize).sum();
-                for range in [start..start + len, len..start.max(len)] {
+                // The whole range leaves sums in all nodes, which the next edit must not find there.
+                for range in [start..start + len, len..start.max(len), 0..model.len()] {
                     prop_assert_eq!(rope.count_ones(range.clone(), count), count(&rope.read(range)));
                 }
             }

@@ -1,9 +1,7 @@
 //! The command BITCOUNT.
 
-use tercet_common::pages;
-
 use super::range::{BitRange, Unit};
-use super::{BYTES_PER_WORK, ROW, kernels};
+use super::{ROW, kernels};
 use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, View};
 
 pub(super) static BITCOUNT: Command = Command {
@@ -36,10 +34,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
             // A start after the end gives an empty range, even if clamping would move both to the first byte.
             return Ok(Reply::Integer(0));
         }
-        let range = BitRange::clamp(start, end, unit, len);
-        // The work is charged in advance, so that a long count moves to a thread with nothing to repeat.
-        pages::spend(range.bytes().len() / BYTES_PER_WORK);
-        Ok(Reply::length(count(view, range)))
+        Ok(Reply::length(count(view, BitRange::clamp(start, end, unit, len))))
     }))
 }
 

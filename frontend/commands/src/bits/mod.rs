@@ -32,7 +32,7 @@ const BITS_PER_BYTE: usize = 8;
 /// processor's cache.
 const READ_BYTES: usize = 32 * 1024;
 /// The number of bytes whose processing counts as one record for [`tercet_common::pages::spend`].
-const BYTES_PER_WORK: usize = 32;
+pub(crate) const BYTES_PER_WORK: usize = 32;
 
 const BIT_OFFSET: CommandError = CommandError::fixed("ERR bit offset is not an integer or out of range");
 

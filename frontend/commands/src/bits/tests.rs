@@ -111,3 +111,14 @@ fn only_long_runs_leave_the_async_thread() {
         assert_eq!(run(line), Ok(Reply::Integer(0)), "{line}");
     }
 }
+
+#[test]
+fn a_further_count_of_a_bitmap_visits_only_what_was_edited() {
+    let mut store = Store::default();
+    put(&mut store, "k", &vec![1; 16 << 20], true);
+    let count = |store: &mut Store| pages::inline(|| store.run(&words("bitcount k")));
+    assert_eq!(count(&mut store), Err(Interrupt::WouldBlock));
+    store
+        .script("bitcount k => :16777216\nsetbit k 70000000 1 => :0\nsetbit k 7 0 => :1\nsetbit k 6 1 => :0");
+    assert_eq!(count(&mut store), Ok(Reply::Integer(16_777_217)));
+}

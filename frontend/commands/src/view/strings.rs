@@ -4,10 +4,11 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use tercet_common::value::Rope;
-use tercet_common::{DataType, Value};
+use tercet_common::{DataType, Value, pages};
 
 use super::{Entry, View};
 use crate::CommandError;
+use crate::bits::BYTES_PER_WORK;
 
 /// Up to this length, an edit copies the string. A longer one becomes a [`Rope`].
 const COPIED_BYTES_MAX: usize = 1024;
@@ -52,7 +53,11 @@ impl View<'_> {
     pub(crate) fn count_ones(&self, at: usize, range: Range<usize>, count: fn(&[u8]) -> usize) -> usize {
         match self.entry(at) {
             Some(Entry { value: Value::Rope(rope), .. }) => rope.count_ones(range, count),
-            _ => count(&self.read_string(at, range)),
+            _ => {
+                // The work is charged in advance, so that a long count moves to a thread with nothing to repeat.
+                pages::spend(range.len() / BYTES_PER_WORK);
+                count(&self.read_string(at, range))
+            }
         }
     }
 
