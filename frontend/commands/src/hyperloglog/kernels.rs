@@ -9,6 +9,12 @@ pub(super) fn merge(packed: &[u8], ranks: &mut [u8]) {
     portable::merge(packed, ranks);
 }
 
+/// Whether no rank is higher than its register in `packed`.
+#[multiversion(targets("x86_64+avx2"))]
+pub(super) fn covers(packed: &[u8], ranks: &[u8]) -> bool {
+    portable::covers(packed, ranks)
+}
+
 /// Overwrites the registers in `packed` with `ranks`, which must fit six bits each.
 #[multiversion(targets("x86_64+avx2"))]
 pub(super) fn pack(ranks: &[u8], packed: &mut [u8]) {
@@ -19,13 +25,30 @@ pub(super) fn pack(ranks: &[u8], packed: &mut [u8]) {
 /// takes four registers, which fill three bytes.
 mod portable {
     #[inline(always)]
+    fn unpack(&[a, b, c]: &[u8; 3]) -> [u8; 4] {
+        [a & 0x3f, (a >> 6 | b << 2) & 0x3f, (b >> 4 | c << 4) & 0x3f, c >> 2]
+    }
+
+    #[inline(always)]
     pub(super) fn merge(packed: &[u8], ranks: &mut [u8]) {
-        for (bytes, ranks) in packed.as_chunks::<3>().0.iter().zip(ranks.as_chunks_mut::<4>().0) {
-            ranks[0] = ranks[0].max(bytes[0] & 0x3f);
-            ranks[1] = ranks[1].max((bytes[0] >> 6 | bytes[1] << 2) & 0x3f);
-            ranks[2] = ranks[2].max((bytes[1] >> 4 | bytes[2] << 4) & 0x3f);
-            ranks[3] = ranks[3].max(bytes[2] >> 2);
+        for (bytes, ranks) in packed.as_chunks().0.iter().zip(ranks.as_chunks_mut::<4>().0) {
+            let [a, b, c, d] = unpack(bytes);
+            ranks[0] = ranks[0].max(a);
+            ranks[1] = ranks[1].max(b);
+            ranks[2] = ranks[2].max(c);
+            ranks[3] = ranks[3].max(d);
         }
+    }
+
+    #[inline(always)]
+    pub(super) fn covers(packed: &[u8], ranks: &[u8]) -> bool {
+        let mut excess = 0;
+        for (bytes, ranks) in packed.as_chunks().0.iter().zip(ranks.as_chunks::<4>().0) {
+            let [a, b, c, d] = unpack(bytes);
+            excess |= ranks[0].saturating_sub(a) | ranks[1].saturating_sub(b);
+            excess |= ranks[2].saturating_sub(c) | ranks[3].saturating_sub(d);
+        }
+        excess == 0
     }
 
     #[inline(always)]
@@ -58,6 +81,13 @@ mod tests {
                 let merged = &mut others.clone()[start..][..REGISTERS];
                 merge(packed, merged);
                 assert_eq!(merged, highest);
+            }
+            for covers in [covers, portable::covers] {
+                let mut raised = ranks.clone();
+                raised[start * 509] += 1;
+                assert!(
+                    covers(packed, &ranks) && covers(packed, &[0; REGISTERS]) && !covers(packed, &raised)
+                );
             }
             for pack in [pack, portable::pack] {
                 let repacked = &mut vec![0xff; start + dense::BYTES][start..];

@@ -34,31 +34,36 @@ fn pfmerge(mut args: Args) -> Result<Call, CommandError> {
     let keys = [destination].into_iter().chain(args.rest_as_keys()?.into_iter().map(KeyUse::read));
     Ok(Call::new(keys, |view| {
         view.notify_miss(0);
-        let old = view.string(0)?;
-        let merged = merge(view, old.as_deref())?;
-        store(view, &old.unwrap_or_default(), &merged);
+        merge(view)?;
         view.notify(0, Event::string("pfadd"));
         Ok(Reply::OK)
     }))
 }
 
-/// Merges the sketches of the view's further keys with the destination's, which is `old`. The result is dense if any
-/// of them is.
-fn merge(view: &View<'_>, old: Option<&[u8]>) -> Result<Sketch, CommandError> {
-    let mut ranks = vec![0; REGISTERS];
-    let mut merged = old.map_or_else(|| Ok(Sketch::new()), Sketch::parse)?;
-    merged.merge_into(&mut ranks)?;
-    let mut is_dense = false;
+/// Merges the sketches of the view's further keys into the first. The result is dense if any of them is.
+fn merge(view: &mut View<'_>) -> Result<(), CommandError> {
+    let old = view.string(0)?;
+    let mut merged = old.as_deref().map_or_else(|| Ok(Sketch::new()), Sketch::parse)?;
+    merged.check()?;
+    let (mut ranks, mut is_dense) = (vec![0; REGISTERS], false);
     for at in view.places().skip(1) {
         if let Some(stored) = view.string(at)? {
             is_dense |= Sketch::merge_stored(&stored, &mut ranks)? == Encoding::Dense;
         }
     }
+    if merged.covers(&ranks) {
+        // A merge that changes no register still counts as a write.
+        merged.outdate();
+        view.write_string(0, 0, &merged.header());
+        return Ok(());
+    }
+    merged.merge_into(&mut ranks)?;
     if is_dense {
         merged.pack_densely();
     }
     merged.raise_all(&ranks);
-    Ok(merged)
+    store(view, &old.unwrap_or_default(), &merged);
+    Ok(())
 }
 
 /// Stores the sketch in the first key. A dense one that changes little is edited in place, as by PFADD, so that
@@ -67,7 +72,7 @@ fn store(view: &mut View<'_>, old: &[u8], sketch: &Sketch) {
     let new = sketch.to_bytes();
     if sketch.encoding() == Encoding::Dense && old.len() == new.len() {
         let pieces = old.chunks(PIECE_BYTES).zip(new.chunks(PIECE_BYTES)).enumerate();
-        // The first piece is always written, because a merge that changes nothing still counts as a write.
+        // The first piece is always written, because it has the header.
         let written: Vec<_> = pieces.filter(|(nth, (old, new))| *nth == 0 || old != new).collect();
         if written.len() <= PIECES_MAX {
             for (nth, (_, piece)) in written {

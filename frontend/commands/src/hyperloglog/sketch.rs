@@ -115,12 +115,16 @@ impl Sketch {
     }
 
     pub(super) fn to_bytes(&self) -> Bytes {
-        let mut bytes = Vec::with_capacity(HEADER_BYTES + self.registers.len());
-        bytes.extend_from_slice(MAGIC);
-        bytes.extend_from_slice(&[self.encoding as u8, 0, 0, 0]);
-        bytes.extend_from_slice(&self.count.to_le_bytes());
-        bytes.extend_from_slice(&self.registers);
-        bytes.into()
+        [&self.header()[..], &self.registers].concat().into()
+    }
+
+    pub(super) fn header(&self) -> Vec<u8> {
+        [MAGIC, &[self.encoding as u8, 0, 0, 0], &self.count.to_le_bytes()].concat()
+    }
+
+    /// Whether the sketch is dense, and none of `ranks` would raise its register.
+    pub(super) fn covers(&self, ranks: &[u8]) -> bool {
+        self.encoding == Encoding::Dense && kernels::covers(&self.registers, ranks)
     }
 
     /// Validates the registers, and returns `INVALIDOBJ` if the runs of a sparse sketch do not cover all of
