@@ -18,13 +18,25 @@ const STATEMENTS_MAX: usize = 2;
 /// The size from which a statement takes no further piece.
 const STATEMENT_BYTES: usize = 512 * 1024;
 
-/// Intact copies of a piece are identical, so a piece with a checksum may replace the stored one, which repairs any
-/// damage to it.
-const KEEP: &str = "INSERT INTO tercet.piece (partition, key_hash, body, nth, data, checksum) \
-    SELECT unnest($1::smallint[]), unnest($2::bytea[]), unnest($3::bytea[]), unnest($4::integer[]), \
-      unnest($5::bytea[]), unnest($6::bigint[]) \
-    ON CONFLICT (partition, key_hash, body, nth) DO UPDATE SET data = excluded.data, checksum = excluded.checksum \
-    WHERE excluded.checksum IS NOT NULL";
+/// Makes the statement that stores the rows of a query. Intact copies of a piece are identical, so a piece with a
+/// checksum may replace the stored one, which repairs any damage to it.
+macro_rules! keep {
+    ($rows:literal) => {
+        concat!(
+            "INSERT INTO tercet.piece (partition, key_hash, body, nth, data, checksum) ",
+            $rows,
+            " ON CONFLICT (partition, key_hash, body, nth) \
+             DO UPDATE SET data = excluded.data, checksum = excluded.checksum WHERE excluded.checksum IS NOT NULL"
+        )
+    };
+}
+
+const KEEP: &str = keep!(
+    "SELECT unnest($1::smallint[]), unnest($2::bytea[]), unnest($3::bytea[]), unnest($4::integer[]), \
+     unnest($5::bytea[]), unnest($6::bigint[])"
+);
+/// A lone piece goes without arrays, for which PostgreSQL would copy its bytes several times.
+const KEEP_ONE: &str = keep!("VALUES ($1, $2, $3, $4, $5, $6)");
 
 /// The pieces that wait for a statement. Each brings a task, which stores the oldest ones when it gets its turn.
 pub(super) struct PieceQueue {
@@ -87,10 +99,13 @@ async fn insert(session: &Session, pieces: &[Waiting]) -> Result<(), StoreError>
     let numbers = Vec::from_iter(each().map(|it| it.at.nth.cast_signed()));
     let data = Vec::from_iter(each().map(|it| &it.piece.data[..]));
     let checksums = Vec::from_iter(each().map(|it| it.piece.checksum.map(checksum_column)));
-    let params: [&(dyn ToSql + Sync); 6] = [&partitions, &hashes, &bodies, &numbers, &data, &checksums];
+    let (text, params): (_, [&(dyn ToSql + Sync); 6]) = match pieces.len() {
+        1 => (KEEP_ONE, [&partitions[0], &hashes[0], &bodies[0], &numbers[0], &data[0], &checksums[0]]),
+        _ => (KEEP, [&partitions, &hashes, &bodies, &numbers, &data, &checksums]),
+    };
 
     let client = session.writers.get().await?;
-    let statement = within(session.timeout, client.prepare_cached(KEEP)).await?;
+    let statement = within(session.timeout, client.prepare_cached(text)).await?;
     let kept = within(session.timeout, client.execute(&statement, &params)).await;
     session.memo.lock().tick();
     kept.map(drop)
