@@ -45,6 +45,8 @@ const FILTER_SHARE: usize = 2;
 /// How long an operation waits without a reachable quorum. It outlasts the brief breaker openings
 /// of an overloaded worker while another one is dead.
 const QUORUM_GRACE: Duration = Duration::from_secs(2);
+/// The most requests for which a core keeps room between events.
+const SENDS_KEPT_MAX: usize = 2_048;
 
 /// The receiver of those decisions of the cores that concern other parts of the engine.
 pub(crate) trait Outputs: Send + Sync {
@@ -303,7 +305,8 @@ impl Cores {
             return drop(core);
         }
         debug_assert!(out.sends.is_empty() && out.in_doubt_bases.is_empty() && out.internal_operations == 0);
-        let results = take(out);
+        let mut results = take(out);
+        out.sends = take(&mut results.sends);
         drop(core);
         let completed = results.completions.len();
         let operations_left = (completed > 0).then(|| self.load.completed(completed));
@@ -312,8 +315,9 @@ impl Cores {
 
     /// Moves requests into the links' queues; a full queue is a refusal, which may make more requests.
     fn push_all(&self, core: &mut Core, cell: usize, now: Instant, unflushed: &mut Unflushed) {
+        let mut sends = take(&mut core.out.sends);
         self.workers.roster.with_links(|peers| {
-            for Outgoing { worker, call, request, priority } in take(&mut core.out.sends) {
+            for Outgoing { worker, call, request, priority } in sends.drain(..) {
                 let id = (cell as u64) << CallId::BITS | call.raw();
                 match peers[usize::from(worker)].link.push(id, request, priority, now) {
                     Ok(()) => *unflushed |= 1 << (worker % 64),
@@ -321,6 +325,10 @@ impl Cores {
                 }
             }
         });
+        // The core keeps the buffer, which most events would otherwise allocate and grow.
+        sends.shrink_to(SENDS_KEPT_MAX);
+        sends.append(&mut core.out.sends);
+        core.out.sends = sends;
     }
 
     fn flush(&self, unflushed: Unflushed, more_requests: MoreRequests) {
