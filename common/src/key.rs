@@ -133,11 +133,8 @@ pub struct Key {
 }
 
 impl PartialEq for Key {
-    #[inline]
     fn eq(&self, other: &Self) -> bool {
-        // Most keys that a command compares are clones of each other, and share their bytes.
-        let has_same_bytes = || std::ptr::eq(self.as_bytes(), other.as_bytes()) || self.bytes == other.bytes;
-        self.print == other.print && self.database == other.database && has_same_bytes()
+        self.print == other.print && self.database == other.database && self.bytes == other.bytes
     }
 }
 
