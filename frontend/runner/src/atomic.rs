@@ -339,7 +339,7 @@ impl<T: Send + 'static> Execution<T> {
         }
         draft.transaction.follow(self.earlier.clone());
         let (keys, deferred) = (draft.transaction.keys().len(), std::mem::take(&mut draft.deferred));
-        let mut commit = commit(*draft, [keys]);
+        let mut commit = commit(draft, [keys]);
         if commit.must_begin_again() {
             return Ok(RunResult::Outdated);
         }
@@ -461,14 +461,14 @@ impl<T: Send + 'static> Execution<T> {
 /// Commits a draft's changes, and arranges the announcements and the replies to the blocked clients that it
 /// has served. `key_counts` has the number of keys of each command: metrics count a command with several as a
 /// transaction.
-pub(super) fn commit(mut draft: Draft, key_counts: impl IntoIterator<Item = usize>) -> Commit {
-    let changes = draft.take_changes();
-    let Draft { mut transaction, notices, served, unblocked, tentative_hub, .. } = draft;
-    tentative_hub.into_iter().for_each(|hub| hub.apply(transaction.now()));
+#[allow(clippy::boxed_local)] // A draft is large, and would be copied out of its box.
+pub(super) fn commit(mut draft: Box<Draft>, key_counts: impl IntoIterator<Item = usize>) -> Commit {
+    let (changes, served, now) = (draft.take_changes(), draft.served, draft.transaction.now());
+    draft.tentative_hub.into_iter().for_each(|hub| hub.apply(now));
     served.iter().for_each(|(claim, _)| claim.waiter().leave_lines());
     let key_counts: SmallVec<[_; 2]> = key_counts.into_iter().filter(|keys| *keys > 1).collect();
-    transaction.announce(notices, unblocked);
-    transaction.commit_then(changes, move |outcome| {
+    draft.transaction.announce(draft.notices, draft.unblocked);
+    draft.transaction.commit_then(changes, move |outcome| {
         served.into_iter().for_each(|(claim, reply)| claim.end(reply, outcome));
         for keys in key_counts {
             ACTIVITY.transaction_keys.record(keys as f64);

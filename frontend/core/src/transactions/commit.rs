@@ -162,6 +162,7 @@ impl Commit {
         }
     }
 
+    #[inline]
     fn next_action(&mut self) -> CommitAction {
         if self.error.is_none() && !self.rest.is_empty() {
             self.error = self.check_may_wait().err();

@@ -137,6 +137,7 @@ impl Locks {
     }
 
     /// Returns a new transaction, to be passed to [`Self::queue`].
+    #[inline]
     pub(super) fn begin(&self, lock: Lock, deadline: Duration) -> Transaction {
         let Lock { id, keys, optional, need, granted } = lock;
         let rank = if keys.len() > self.slice_keys { Rank::Large(id) } else { Rank::Ordinary };
@@ -390,6 +391,7 @@ impl Locks {
 
     /// Begins the commit of a transaction, and adds the tombstones that it owes to its `changes`. A `done` becomes its
     /// caller, and is told at once if the transaction has ended.
+    #[inline]
     pub(super) fn begin_commit(
         &mut self,
         entries: &WorkingSet,
@@ -432,6 +434,7 @@ impl Locks {
         (transaction.phase, transaction.deadline) = (Phase::Applying, deadline);
     }
 
+    #[inline]
     pub(super) fn end(&mut self, id: TransactionId) -> Option<Ended> {
         let Transaction { keys, caller, seen, view, .. } = self.open.remove(&id)?;
         Some(Ended { keys, caller, seen, expired: view.into_expired() })

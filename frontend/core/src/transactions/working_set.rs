@@ -117,6 +117,7 @@ impl WorkingSet {
     }
 
     /// Has an entry looked at before the present event ends, and returns it to be changed.
+    #[inline]
     pub(super) fn wake(&mut self, id: EntryId) -> &mut Entry {
         self.due.push_back(id);
         &mut self[id]
@@ -132,6 +133,7 @@ impl WorkingSet {
     }
 
     /// Returns the next entry to look at. Those that have been unpinned meanwhile are skipped.
+    #[inline]
     pub(super) fn next_due(&mut self) -> Option<EntryId> {
         std::iter::from_fn(|| self.due.pop_front()).find(|id| self.entries.get(*id).is_some())
     }

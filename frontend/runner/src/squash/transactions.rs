@@ -288,7 +288,7 @@ impl Squash {
         }
         let key_counts = self.commands.range(..ran.len()).map(|command| command.call.keys.len());
         draft.transaction.follow(self.writes.clone());
-        let mut commit = atomic::commit(*draft, key_counts);
+        let mut commit = atomic::commit(draft, key_counts);
         if commit.is_refused() {
             return None;
         }
