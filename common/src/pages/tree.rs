@@ -53,7 +53,7 @@ fn sum(children: &[Child], mut ranks: Range<usize>, measure: &mut impl FnMut(&[u
         total += match &child.link {
             _ if own.is_empty() => 0,
             Link::Block(block) => {
-                spend(sizes().block_records_max / 4 + block.len() / BYTES_PER_WORK);
+                spend_on_walk(block);
                 measure(if is_whole {
                     block
                 } else {
@@ -69,6 +69,11 @@ fn sum(children: &[Child], mut ranks: Range<usize>, measure: &mut impl FnMut(&[u
         };
     }
     total
+}
+
+/// Counts the work of going through all records of a block.
+fn spend_on_walk(block: &[u8]) {
+    spend(sizes().block_records_max / 4 + block.len() / BYTES_PER_WORK);
 }
 
 /// Finds the child that holds the record with this rank, or the last child if the rank is past the end. Returns the
@@ -193,7 +198,7 @@ impl Tree {
         let (mut rank, end, mut found) = (ranks.start, ranks.end.min(self.len), None);
         while rank < end && found.is_none() {
             found = self.block_at(rank, |block, first| {
-                spend(sizes().block_records_max / 4 + block.len() / BYTES_PER_WORK);
+                spend_on_walk(block);
                 for record in Records(block).skip(rank - first).take(end - rank) {
                     if is_wanted(record.0, record.1) {
                         return Some((rank, Item::new(block, record)));
