@@ -1,5 +1,5 @@
 # Runs all checks on every change, and publishes the manual of the branch main on GitHub Pages.
-# For a tag such as v0.6.0, it also drafts a release with the files of deploy/release.
+# For a tag such as v0.7.0, it also drafts a release with the files of deploy/release.
 # This workflow passes actionlint, but has not run on a hosting service.
 name: CI
 
@@ -19,15 +19,30 @@ concurrency:
 jobs:
   check:
     runs-on: ubuntu-24.04
+    # The checks use the packages of Debian 12, as the release does.
+    container:
+      image: rust:1.95-slim-bookworm
+      # The tests kill processes, whose orphans need a reaper. PostgreSQL needs more shared memory than the default.
+      options: --init --shm-size 2g
+      volumes:
+        - /usr/share/miniconda:/usr/share/miniconda
+        - /usr/local/lib/android:/unused/android
+        - /usr/share/dotnet:/unused/dotnet
     timeout-minutes: 150
     steps:
+      # The build and the tests' databases share this disk, and a worker reports a disk with less than 5 GiB free.
+      - name: Make room on the disk
+        run: rm -rf /unused/*/*
+      - name: Install git, the linters of Rust, and the runner's conda
+        run: |
+          apt-get update
+          apt-get install -y --no-install-recommends git
+          git config --system safe.directory "$GITHUB_WORKSPACE"
+          rustup component add clippy rustfmt
+          ln -s /usr/share/miniconda/bin/conda /usr/local/bin/conda
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      # The build and the tests' databases share this disk, and a worker reports a disk with less than 5 GiB free.
-      - name: Make room on the disk
-        run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
-      - run: rustup toolchain install 1.95 --profile minimal --component clippy,rustfmt && rustup default 1.95
       - run: .ci/run
 
   # In the repository's settings, the source of Pages must be "GitHub Actions".
