@@ -6,7 +6,7 @@
 #![allow(unsafe_code)]
 
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -96,4 +96,26 @@ extern "C" fn connect(_socket: c_int, _address: *const c_void, _len: libc::sockl
 extern "C" fn epoll_wait(_epoll: c_int, _events: *mut c_void, _events_max: c_int, millis: c_int) -> c_int {
     process::wait(u64::try_from(millis).ok().map(Duration::from_millis));
     0
+}
+
+/// Replaces the C library's `mmap` by one that hands out addresses in order. mimalloc asks the kernel itself for a random
+/// place for its heap, and the moments at which it maps its tables depend on that place. Those would move the stacks of
+/// later threads, from whose addresses hashbrown takes its seeds.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn mmap(
+    address: *mut c_void,
+    len: usize,
+    protection: c_int,
+    flags: c_int,
+    file: c_int,
+    offset: libc::off_t,
+) -> *mut c_void {
+    const ALIGNMENT: usize = 4 << 20;
+    static NEXT: AtomicUsize = AtomicUsize::new(1 << 45);
+    let address = match flags & libc::MAP_FIXED {
+        0 => NEXT.fetch_add(len.next_multiple_of(ALIGNMENT), Ordering::Relaxed),
+        _ => address.addr(),
+    };
+    // SAFETY: the system call has the contract of this function, and without `MAP_FIXED` the address is only a hint.
+    unsafe { libc::syscall(libc::SYS_mmap, address, len, protection, flags, file, offset) as *mut c_void }
 }
