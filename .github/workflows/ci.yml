@@ -43,6 +43,10 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      # The client libraries need a later Node.js than Debian 12 has.
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20
       - run: .ci/run
 
   # In the repository's settings, the source of Pages must be "GitHub Actions".
