@@ -111,7 +111,7 @@ pub(super) static COMMIT_ROWS: LazyLock<String> =
     LazyLock::new(|| together(&[Part::journal(), Part::rows()]));
 
 /// The statement that inserts rows, and fails if any of their keys already has one. Its parameters are
-/// [`RowColumns::insert_params`].
+/// [`RowColumns::insert_params`]. COPY would save little, and cannot compute the rows' header checksums.
 pub(super) static INSERT_ROWS: LazyLock<String> = LazyLock::new(|| {
     const COLUMNS: &str = "partition, key_hash, key, epoch, n, incarnation, seq, clock, kind, value, expires_at, \
         database, body, outer_len, checksum";
