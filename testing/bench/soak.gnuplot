@@ -1,7 +1,7 @@
 # Draws the latency, the memory, the disk space and the probe of the row `soak` over time, from the file that
 # `tercet-bench --only soak --timeline` writes.
 #
-#   gnuplot -c testing/bench/soak.gnuplot soak.csv > docs/soak.svg
+#   gnuplot -c testing/bench/soak.gnuplot soak.csv > soak.svg
 
 array columns = ["p99_ms", "frontends_mib", "workers_mib", "databases_mib", "wal_mib", "probe_ms"]
 array titles = ["p99 of each five seconds, ms", "Memory of the frontends, MiB", "Memory of the workers, MiB", \

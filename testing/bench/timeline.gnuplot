@@ -1,4 +1,5 @@
-# Draws the rate and the p99 of three lasting rows over time, from the file that `tercet-bench --timeline` writes.
+# Draws the rate and the p99 of three lasting rows over time, from the file that `tercet-bench --timeline` writes
+# with `--setups defaults,redis-trio`.
 #
 #   gnuplot -c testing/bench/timeline.gnuplot timeline.csv > docs/timeline.svg
 
@@ -6,8 +7,8 @@ rows = "ycsb-a even sessions"
 array titles = ["Half SET, Zipfian keys", "95 % GET, even keys", "Sessions that live 10 s"]
 # Gnuplot cuts a quoted text at its first comma, so the commas are taken out of the systems' names.
 data = "< sed 's/, / /' '".ARG1."'"
-array systems = ["Tercet 4 workers", "Tercet production", "one Redis appendfsync always"]
-array names = ["Tercet, defaults", "Tercet, production", "one durable Redis"]
+array systems = ["Tercet 4 workers", "Redis 7.2 trio WAITAOF", "one Redis appendfsync always"]
+array names = ["Tercet", "three durable Redis", "one durable Redis"]
 array colors = ["#1f5fc4", "#2a9d8f", "#c8452c"]
 # The file's columns per_second and p99_ms. Its first four are the row, the system, the round and the second.
 array columns = [5, 7]
