@@ -4,7 +4,7 @@
 set -euo pipefail
 IFS=, read -ra frontends <<<"$REST_FRONTENDS"
 dir=$(mktemp -d)
-trap 'jobs -pr | xargs -r kill; wait; rm -rf "$dir"' EXIT
+trap 'kill $(jobs -pr) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT
 new_id() { od -An -N16 -tx1 /dev/urandom | tr -d ' '; }
 key=config:$(new_id)
 
