@@ -102,6 +102,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(15 * 60);
 #[derive(Default)]
 pub struct BackgroundWork(Mutex<BTreeMap<Work, Failures>>);
 
+/// The name of some background work, and its partition if its failures are counted for each.
 type Work = (&'static str, Option<PartitionId>);
 
 /// A series of failures of one kind of background work, without a success between them.
@@ -141,7 +142,14 @@ impl BackgroundWork {
         causes.map(|cause| Symptom::new(Name::BackgroundWorkFailing, cause)).collect()
     }
 
-    fn note_at(&self, work: Work, error: Option<String>, now: Instant) {
+    /// Forgets all failures so far. Call it when work is abandoned: no success will end its series, so an unrelated
+    /// failure minutes later would seem to continue it. Work that goes on failing is reported again.
+    pub fn forget(&self) {
+        self.0.lock().clear();
+    }
+
+    /// Records an attempt that has ended at `now`, with its error if it has failed.
+    pub fn note_at(&self, work: Work, error: Option<String>, now: Instant) {
         let mut all = self.0.lock();
         let earlier = all.remove(&work).filter(|it| now <= it.last + PAUSE_MAX);
         let (first, last) = earlier.map_or((now, now), |it| (it.first, it.last));

@@ -299,5 +299,39 @@ impl Cluster {
     pub fn end(&self) {
         self.transactor.end();
         self.cores.end();
+        // A shard's move makes its running background work fail, and this frontend does not try that work again.
+        self.context.hub.background().forget();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use tercet_common::WorkerId;
+    use tercet_config::RingWorker;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn failures_of_background_work_do_not_add_up_over_tenures() {
+        let worker =
+            |id| RingWorker { id: WorkerId::new(id).unwrap(), virtual_nodes: 8, zone: String::new() };
+        let workers = ["w1", "w2", "w3"].map(worker).into();
+        let config = Arc::new(Config { grpc_listen: ([127, 0, 0, 1], 0).into(), ..Config::new(workers) });
+        let (me, hub, start) = (Incarnation(1), Hub::default(), Instant::now());
+        let membership = Arc::new(tercet_membership::start(&config, me, Default::default()).await.unwrap());
+        let is_reported_after_failure = |seconds| {
+            let now = start + Duration::from_secs(seconds);
+            hub.background().note_at(("comparing replicas", None), Some("another epoch".to_owned()), now);
+            !hub.background().symptoms(now).is_empty()
+        };
+
+        let tenure = Cluster::new(config, membership, me, CurrentNumbering::default(), hub.clone());
+        assert!(!is_reported_after_failure(0));
+        tenure.end();
+
+        assert!(!is_reported_after_failure(60));
+        assert!(is_reported_after_failure(70), "work that goes on failing is reported again");
     }
 }
