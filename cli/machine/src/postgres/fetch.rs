@@ -19,7 +19,7 @@ pub const MAJOR: u32 = 17;
 /// API. A range would page through hundreds of releases, which runs into rate limits and timeouts. Renew them for
 /// each release of Tercet.
 const RELEASES: [(u32, &str); 6] =
-    [(13, "13.23.0"), (14, "14.22.0"), (15, "15.17.0"), (16, "16.16.0"), (17, "17.12.0"), (18, "18.7.0")];
+    [(13, "13.23.0"), (14, "14.25.0"), (15, "15.20.0"), (16, "16.16.0"), (17, "17.12.0"), (18, "18.7.0")];
 /// The time limit for downloading PostgreSQL. It allows for about 40 MB on a slow line.
 const DEADLINE: Duration = Duration::from_secs(600);
 
