@@ -59,7 +59,9 @@ jobs:
       - name: Install Python and Maven
         run: |
           conda create --quiet --yes --prefix /opt/python --override-channels --channel conda-forge python=3.15
-          curl -fsS https://repo.maven.apache.org/maven2/org/apache/maven/apache-maven/3.10.3/apache-maven-3.10.3-bin.tar.gz | tar -C /opt -xz
+          curl -fsS -o /tmp/maven.tar.gz https://repo.maven.apache.org/maven2/org/apache/maven/apache-maven/3.10.3/apache-maven-3.10.3-bin.tar.gz
+          echo '7d3df2acfb4fd2a6e0e2bd19509e336484cc7c205e6c26bdba4cf5656a6513ee64d97e8de0350eb484b8e905c9b4b0058b9a14086293fed788599b593a3c16ff  /tmp/maven.tar.gz' | sha512sum --check
+          tar -C /opt -xzf /tmp/maven.tar.gz
           printf '%s\n' /opt/python/bin /opt/apache-maven-3.10.3/bin >>"$GITHUB_PATH"
       - run: .ci/run
 
