@@ -1,5 +1,5 @@
 # Runs all checks on every change, and publishes the manual of the branch main on GitHub Pages.
-# For a tag such as v0.7.0, it also drafts a release with the files of deploy/release, for Linux on x86-64 and Arm,
+# For a tag such as v0.8.0, it also drafts a release with the files of deploy/release, for Linux on x86-64 and Arm,
 # and for macOS on Arm.
 # This workflow passes actionlint, but has not run on a hosting service.
 name: CI
