@@ -299,8 +299,22 @@ impl Cluster {
     pub fn end(&self) {
         self.transactor.end();
         self.cores.end();
-        // A shard's move makes its running background work fail, and this frontend does not try that work again.
+        // Background work that has failed in this tenure is not tried again.
         self.context.hub.background().forget();
+    }
+}
+
+#[cfg(test)]
+impl Cluster {
+    /// Returns the engine of the only shard, for which no worker has reported, and the parts of it that healing uses.
+    pub(crate) async fn for_tests() -> (Arc<Self>, Arc<HealedShard>) {
+        let ids = ["w1", "w2", "w3"].map(|id| tercet_common::WorkerId::new(id).unwrap());
+        let workers = ids.map(|id| tercet_config::RingWorker { id, virtual_nodes: 8, zone: String::new() });
+        let config = Config { grpc_listen: ([127, 0, 0, 1], 0).into(), ..Config::new(workers.into()) };
+        let (config, me) = (Arc::new(config), Incarnation(1));
+        let membership = Arc::new(tercet_membership::start(&config, me, Default::default()).await.unwrap());
+        let cluster = Self::new(config, membership, me, CurrentNumbering::default(), Hub::default());
+        (cluster.clone(), cluster.healed.clone())
     }
 }
 
@@ -308,29 +322,20 @@ impl Cluster {
 mod tests {
     use std::time::Instant;
 
-    use tercet_common::WorkerId;
-    use tercet_config::RingWorker;
-
     use super::*;
 
     #[tokio::test]
     async fn failures_of_background_work_do_not_add_up_over_tenures() {
-        let worker =
-            |id| RingWorker { id: WorkerId::new(id).unwrap(), virtual_nodes: 8, zone: String::new() };
-        let workers = ["w1", "w2", "w3"].map(worker).into();
-        let config = Arc::new(Config { grpc_listen: ([127, 0, 0, 1], 0).into(), ..Config::new(workers) });
-        let (me, hub, start) = (Incarnation(1), Hub::default(), Instant::now());
-        let membership = Arc::new(tercet_membership::start(&config, me, Default::default()).await.unwrap());
+        let ((tenure, _), start) = (Cluster::for_tests().await, Instant::now());
+        let background = tenure.context.hub.background();
         let is_reported_after_failure = |seconds| {
             let now = start + Duration::from_secs(seconds);
-            hub.background().note_at(("comparing replicas", None), Some("another epoch".to_owned()), now);
-            !hub.background().symptoms(now).is_empty()
+            background.note_at(("comparing replicas", None), Some("w1 is away".to_owned()), now);
+            !background.symptoms(now).is_empty()
         };
 
-        let tenure = Cluster::new(config, membership, me, CurrentNumbering::default(), hub.clone());
         assert!(!is_reported_after_failure(0));
         tenure.end();
-
         assert!(!is_reported_after_failure(60));
         assert!(is_reported_after_failure(70), "work that goes on failing is reported again");
     }

@@ -398,7 +398,8 @@ impl Tasks {
             tracing::debug!(kind = kind.into_str(), work = ?task.work, %error, "a healing task failed; will try again");
         }
         let how = Ended::of(kind, &outcome);
-        let is_failure = how != Ended::Obsolete && outcome != Err(HealError::Behind);
+        // Work that meets a ring change, or a replica that is catching up, has only to wait.
+        let is_failure = !matches!(outcome, Err(HealError::Moved | HealError::Behind));
         let noted = error.filter(|_| is_failure).map_or(Ok(()), Err);
         let is_out_of_room = outcome.as_ref().is_err_and(HealError::is_lack_of_room);
         if kind == Kind::Touched {
@@ -560,6 +561,29 @@ fn activity(kind: Kind) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn work_that_meets_a_ring_change_does_not_count_as_failing() {
+        let partition = PartitionId::MIN;
+        for schedule in [Schedule::touched, Schedule::collect, Schedule::scrub] {
+            for (error, is_reported) in [(HealError::Moved, false), (HealError::Damaged, true)] {
+                let (_cluster, shard) = crate::Cluster::for_tests().await;
+                let mut tasks = Tasks::new(shard.clone());
+                tasks.schedule.place(partition, vec![0, 1, 2], &[]);
+                schedule(&mut tasks.schedule, partition, Duration::ZERO);
+                let task = tasks.schedule.next(Duration::ZERO, |_| true).unwrap();
+
+                let (background, work) =
+                    (shard.context.hub.background(), (activity(task.kind), Some(partition)));
+                let earlier = Instant::now().checked_sub(Duration::from_secs(20)).unwrap();
+                background.note_at(work, Some("w1 is away".to_owned()), earlier);
+                tasks.ended(Finished { task, outcome: Err(error), found: Found::Nothing });
+
+                assert_eq!(background.symptoms(Instant::now()).len(), usize::from(is_reported), "{work:?}");
+                assert_eq!(tasks.schedule.pending(partition).count(), 1, "{work:?} is tried again");
+            }
+        }
+    }
 
     #[test]
     fn a_failure_names_the_worker_by_its_id() {
