@@ -92,12 +92,14 @@ impl Disk {
         places.filter_map(|(partition, hash)| self.memory.peek(partition, hash).row).collect()
     }
 
-    /// Returns the size in bytes of the cold rows on this disk, for each partition.
+    /// Returns the size in bytes of the cold rows on this disk, for each partition. A value counts whether it is in its
+    /// row or in pieces, since that depends on the route of its write.
     fn partition_bytes(&self, cold: &ColdRows) -> Vec<u64> {
         let mut sizes = vec![0; PARTITIONS.into()];
         for (&(partition, hash), ballot) in cold.iter() {
             let row = self.memory.peek(partition, hash).row.filter(|row| row.ballot == *ballot);
-            sizes[partition.index()] += row.map_or(0, |row| row.weight() as u64);
+            let size = row.map_or(0, |row| Row::weight_of(&row.key, row.content.data_len()));
+            sizes[partition.index()] += size as u64;
         }
         sizes
     }
