@@ -1,4 +1,4 @@
-/* The transaction log (docs/protocol/transactions.md#transactions, frontend/replication/core/src/transactions), for one key.
+/* The transaction log (docs/protocol/transactions.md#transactions, frontend/core/src/transactions), for one key.
  *
  * Frontends follow each other, and each may crash between any two actions of the loop at the end.
  * No action has to happen, which covers partitions without a quorum. Each write has a batch of its

@@ -115,6 +115,34 @@ fn the_modules_of_the_binary_form_no_cycle() {
 }
 
 #[test]
+fn each_folder_of_the_frontend_uses_only_those_below_it_in_the_map() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let read = |path: &str| fs::read_to_string(root.join(path)).unwrap();
+    let page = read("ARCHITECTURE.md");
+    let rows = page.lines().skip_while(|line| !line.starts_with("| In `frontend/`"));
+    let rows = rows.take_while(|line| line.starts_with('|'));
+    let folders = Vec::from_iter(rows.filter_map(|row| Some(row.strip_prefix("| `")?.split_once('/')?.0)));
+    let rank = |path: &str| {
+        let folder = path.strip_prefix("frontend/")?.split('/').next()?;
+        Some(folders.iter().position(|it| *it == folder).expect("the map has each folder"))
+    };
+    let workspace = &read("Cargo.toml").parse::<toml::Table>().unwrap()["workspace"];
+    let mut arrows = 0;
+    for user in workspace["members"].as_array().unwrap().iter().filter_map(toml::Value::as_str) {
+        let manifest: toml::Table = read(&format!("{user}/Cargo.toml")).parse().unwrap();
+        let lists = ["dependencies", "dev-dependencies"].map(|list| manifest.get(list)?.as_table());
+        for name in lists.into_iter().flatten().flat_map(toml::Table::keys) {
+            let used = workspace["dependencies"].get(name).and_then(|it| it.get("path")?.as_str());
+            if let Some((from, to)) = rank(user).zip(used.and_then(rank)) {
+                assert!(from <= to, "{user} uses {name}, which stands above it in ARCHITECTURE.md");
+                arrows += 1;
+            }
+        }
+    }
+    assert!(arrows > 0, "no dependency was found");
+}
+
+#[test]
 fn every_form_of_import_is_seen() {
     let code = "use crate::{a, b::C as D}; use super::super::e::F; fn g() { crate::h::i(); }";
     assert_eq!(imports(Path::new("x/y/z"), code), ["a", "b/C", "h/i", "x/e/F"].map(PathBuf::from));

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use tercet_check::{
+use tercet_history_checker::{
     Answer, Command, CounterFault, DEFAULT_BUDGET, OperationOutcome, StringModel, Verdict, check,
 };
 
@@ -125,7 +125,7 @@ fn answer_text(answer: &Answer) -> String {
 
 #[cfg(test)]
 mod tests {
-    use tercet_check::Counter;
+    use tercet_history_checker::Counter;
 
     use super::*;
     use crate::load::Tally;

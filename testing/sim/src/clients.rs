@@ -1,9 +1,9 @@
 //! Issues the clients' commands and records the replies.
 
-use tercet_check::OperationOutcome;
 use tercet_coordinator::ReadLevel;
 use tercet_core::op::OpError;
 use tercet_core::{Missed, WorkerIx};
+use tercet_history_checker::OperationOutcome;
 
 use crate::agenda::MILLISECOND;
 use crate::client::{ClientReply, Ended};

@@ -1,7 +1,7 @@
 //! Injects the faults of a schedule's plan, at random times and on random workers and frontends, and schedules the end
 //! of each.
 
-use tercet_check::OperationOutcome;
+use tercet_history_checker::OperationOutcome;
 
 use crate::agenda::{MILLISECOND, Time};
 use crate::history::Purpose;

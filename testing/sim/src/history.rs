@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use tercet_check::{Operation, OperationOutcome};
 use tercet_common::{Ballot, PartitionId, Promise, VectorClock};
 use tercet_core::WorkerIx;
+use tercet_history_checker::{Operation, OperationOutcome};
 
 use crate::agenda::Time;
 use crate::model::{Answer, Command};

@@ -5,9 +5,9 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
-use tercet_check::{Operation, OperationOutcome, Verdict, check};
 use tercet_common::{Content, Promise, Row};
 use tercet_core::WorkerIx;
+use tercet_history_checker::{Operation, OperationOutcome, Verdict, check};
 use tercet_worker::store::memory::Peeked;
 
 use crate::agenda::MILLISECOND;

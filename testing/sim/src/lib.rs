@@ -14,7 +14,7 @@
 //!
 //! No thread and no real time: the next event comes from an [agenda](agenda::Agenda) in simulated
 //! microseconds, so each schedule replays from its seed. The cores' invariants are checked after every
-//! step. Clients' histories go through the checker of `tercet-check`; the disks are looked at too.
+//! step. Clients' histories go through the checker of `tercet-history-checker`; the disks are looked at too.
 
 mod acceptor;
 pub mod agenda;

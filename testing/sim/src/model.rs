@@ -4,7 +4,7 @@
 //! tells and leaves the search less to guess. Values are numbers, so that INCR and APPEND (of a
 //! digit) always succeed, and SETs write numbers that nothing else makes.
 
-use tercet_check::{Model, Span};
+use tercet_history_checker::{Model, Span};
 
 use crate::agenda::Time;
 
@@ -123,7 +123,7 @@ impl Model for Register {
 
 #[cfg(test)]
 mod tests {
-    use tercet_check::{Operation, check};
+    use tercet_history_checker::{Operation, check};
 
     use super::*;
 

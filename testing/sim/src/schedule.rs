@@ -62,8 +62,9 @@ pub fn run_traced(seed: u64, trace: Trace) -> (Report, Trace) {
     let count = |wanted: fn(&crate::history::Issued) -> bool| {
         world.record.issued.iter().filter(|issued| wanted(issued)).count() as u64
     };
-    let answered = count(|i| matches!(i.outcome, Some(tercet_check::OperationOutcome::Answered { .. })));
-    let uncertain = count(|i| matches!(i.outcome, Some(tercet_check::OperationOutcome::Uncertain)));
+    let answered =
+        count(|i| matches!(i.outcome, Some(tercet_history_checker::OperationOutcome::Answered { .. })));
+    let uncertain = count(|i| matches!(i.outcome, Some(tercet_history_checker::OperationOutcome::Uncertain)));
     let report = Report {
         seed,
         violation: world.violation.take(),

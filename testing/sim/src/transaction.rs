@@ -4,10 +4,10 @@
 //! That covers transfers, reads of all keys, reading one key to write another, and moving an
 //! element from key to key.
 
-use tercet_check::{Model, Operation, OperationOutcome, Span, Verdict, check};
 use tercet_coordinator::{Change, CommitError, Need, WriteOp, Written};
 use tercet_core::op::Versions;
 use tercet_core::transactions::{Event, KeyChange, Lock, Order};
+use tercet_history_checker::{Model, Operation, OperationOutcome, Span, Verdict, check};
 
 use crate::agenda::MILLISECOND;
 use crate::history::{Issued, Purpose};

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use rand::rngs::StdRng;
-use tercet_check::{Answer, Command, Counter, Operation, OperationOutcome};
+use tercet_history_checker::{Answer, Command, Counter, Operation, OperationOutcome};
 use tokio::sync::RwLock;
 use tokio::time::Instant;
 

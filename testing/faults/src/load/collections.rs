@@ -6,7 +6,7 @@
 use rand::RngExt;
 use rand::rngs::StdRng;
 use redis::Value;
-use tercet_check::{Answer, Command, Edit};
+use tercet_history_checker::{Answer, Command, Edit};
 
 static PADDING: [u8; 12_000] = [b'_'; 12_000];
 /// How many different members a hash, set or sorted set can have.

@@ -1,7 +1,7 @@
 //! The keys that clients work on, and the history of each.
 //!
 //! - **counters**: raised by all clients at once, the hottest keys. Too many operations for a
-//!   search; arithmetic judges them ([`tercet_check::Counter`]).
+//!   search; arithmetic judges them ([`tercet_history_checker::Counter`]).
 //! - **hot** keys: each shared by a few clients, with all commands mixed. A key is put aside after
 //!   some hundred operations and another takes its place, so that each history can be searched;
 //!   what it holds is still checked at the end.
@@ -17,8 +17,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use rand::RngExt;
 use rand::rngs::StdRng;
-use tercet_check::{Answer, Command, Operation};
 use tercet_harness::layout::slot_of;
+use tercet_history_checker::{Answer, Command, Operation};
 use tercet_ring::shards::Partitions;
 
 use super::collections::Type;

@@ -10,8 +10,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use redis::RedisResult;
 use redis::aio::MultiplexedConnection;
-use tercet_check::Command;
 use tercet_harness::client;
+use tercet_history_checker::Command;
 
 use super::client::Shared;
 use super::wire::{Ended, decode, encode};

@@ -105,7 +105,7 @@ impl Stall {
 
 #[cfg(test)]
 mod tests {
-    use tercet_check::Answer;
+    use tercet_history_checker::Answer;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! Commands as Redis clients send them, and what their answers mean.
 
 use redis::{RedisError, Value};
-use tercet_check::{Answer, Command};
+use tercet_history_checker::{Answer, Command};
 
 use super::collections::Type;
 use super::padding;

@@ -1,5 +1,5 @@
 //! How bad each condition is, and what to do first. `deploy/prometheus/RUNBOOK.md` has the long form,
-//! and `testing/whole/tests/remedies.md` names the test of each remedy.
+//! and `testing/whole-program-sim/tests/remedies.md` names the test of each remedy.
 
 use tercet_monitoring::symptom::Name;
 

@@ -1,6 +1,6 @@
 //! The model of one key, against which the histories of random schedules are checked.
 
-use tercet_check::{DEFAULT_BUDGET, Model, Operation, Span, check};
+use tercet_history_checker::{DEFAULT_BUDGET, Model, Operation, Span, check};
 
 /// An operation on the modelled key, with its answer. In a write, `None` stands for an unknown answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

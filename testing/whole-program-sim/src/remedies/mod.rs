@@ -1,4 +1,4 @@
-//! Tries the remedies of `testing/whole/tests/remedies.md`. Each drill gets into one kind of trouble, waits for the
+//! Tries the remedies of `testing/whole-program-sim/tests/remedies.md`. Each drill gets into one kind of trouble, waits for the
 //! condition that names it, and does what the advice says. A minute later that condition must have ended, and clients
 //! must be served.
 

@@ -4,7 +4,7 @@
 //! the rollback must look like a crash at the moment whose state was kept: all that was answered before is there, and
 //! nothing that was called afterwards.
 
-use tercet_check::{Operation, OperationOutcome};
+use tercet_history_checker::{Operation, OperationOutcome};
 
 use crate::model::{Command, Numbers};
 use crate::run::Run;

@@ -2,7 +2,7 @@
 //! which is two keys of one hash slot, in each of two databases. A transaction is one command, so a history that is
 //! linearizable here is strictly serializable.
 
-use tercet_check::{Model, Span};
+use tercet_history_checker::{Model, Span};
 
 /// A key's value or a reply, as a list of numbers: empty for nothing, one for a number, or the elements of a list.
 pub(crate) type Numbers = Vec<i64>;

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tercet_check::{Operation, OperationOutcome, Verdict, check};
+use tercet_history_checker::{Operation, OperationOutcome, Verdict, check};
 
 use crate::model::{Command, Group, InCallOrder, KeyCommand, Numbers, VALUE_SPACING};
 use crate::os::clock;
