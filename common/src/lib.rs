@@ -21,6 +21,7 @@ pub mod prefixes;
 pub mod release;
 pub mod row;
 mod row_id;
+pub mod strptime;
 pub mod sync;
 pub mod time;
 pub mod value;

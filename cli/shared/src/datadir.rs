@@ -20,14 +20,13 @@
 //! through a temporary file next to them. The next run removes leftover temporary files once it
 //! holds the lock. A directory that we have used before is accepted even if it holds foreign files.
 
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io::Write;
 use std::net::SocketAddr;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
-use nix::fcntl::{Flock, FlockArg};
 use rand::distr::{Alphanumeric, SampleString};
 use serde::{Deserialize, Serialize};
 use tercet_machine::places;
@@ -146,7 +145,7 @@ pub struct Running {
 /// An exclusive lock on the directory, released on drop or when the process exits.
 #[derive(Debug)]
 pub struct Lock {
-    _file: Flock<File>,
+    _file: File,
 }
 
 impl DataDir {
@@ -283,13 +282,13 @@ impl DataDir {
             .mode(0o600)
             .open(&path)
             .with_context(|| format!("opening {}", path.display()))?;
-        match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
-            Ok(file) => {
+        match file.try_lock() {
+            Ok(()) => {
                 self.clear_unfinished()?;
                 Ok(Lock { _file: file })
             }
-            Err((_, nix::errno::Errno::EWOULDBLOCK)) => Err(self.in_use()),
-            Err((_, error)) => bail!("locking {}: {error}", path.display()),
+            Err(TryLockError::WouldBlock) => Err(self.in_use()),
+            Err(TryLockError::Error(error)) => bail!("locking {}: {error}", path.display()),
         }
     }
 
@@ -435,7 +434,7 @@ fn is_unfinished(name: &str) -> bool {
 /// A timestamp for file names, such as `2026-12-19T23.51.09Z`. It avoids ISO 8601's colons, which
 /// some tools need quoted.
 fn now() -> String {
-    chrono::Utc::now().format("%Y-%m-%dT%H.%M.%SZ").to_string()
+    jiff::Timestamp::now().strftime("%Y-%m-%dT%H.%M.%SZ").to_string()
 }
 
 /// Creates `dir` and any missing parents. `dir` itself gets `mode`, whatever the umask is.

@@ -5,7 +5,7 @@ use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use chrono::{DateTime, SecondsFormat, Utc};
+use jiff::Timestamp;
 use serde::Serialize;
 use tercet_common::UnixMillis;
 
@@ -51,6 +51,5 @@ pub fn report(result: impl Display + Serialize) -> ExitCode {
 
 /// Formats a time as RFC 3339 in UTC, with milliseconds.
 pub fn timestamp(at: UnixMillis) -> String {
-    let at = DateTime::from_timestamp_millis(at.0).unwrap_or(DateTime::<Utc>::MAX_UTC);
-    at.to_rfc3339_opts(SecondsFormat::Millis, true)
+    format!("{:.3}", Timestamp::from_millisecond(at.0).unwrap_or(Timestamp::MAX))
 }

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use bytesize::ByteSize;
+use jiff::SpanRelativeTo;
+use jiff::fmt::friendly::SpanParser;
 
 /// The only spellings in which a size unit of two letters is decimal. In any other it is binary, as in redis.conf.
 const DECIMAL_UNITS: [&str; 5] = ["kB", "KB", "MB", "GB", "TB"];
@@ -10,14 +12,20 @@ const DECIMAL_UNITS: [&str; 5] = ["kB", "KB", "MB", "GB", "TB"];
 /// Parses a duration such as `500ms`, `1.5s`, `2m` or `10 minutes`, to the millisecond. `0` needs no unit. The error
 /// describes the expected form.
 ///
-/// The unit is one from milliseconds to weeks. The library would also take `5M` for five months, and `1 5s` for 15 s.
+/// It has one unit, from milliseconds to weeks.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let unit = unit_of(text);
-    let is_taken = unit.starts_with(['s', 'm', 'h', 'd', 'w']) && !unit.starts_with("mo");
-    let is_plain = unit.is_empty() || is_taken && unit.chars().all(char::is_alphabetic);
-    let parsed = is_plain.then(|| humantime::parse_duration(text.trim()).ok()).flatten();
-    let millis = parsed.and_then(|parsed| parsed.as_millis().try_into().ok());
+    let (text, unit) = (text.trim(), unit_of(text));
+    let millis = if text == "0" { Some(0) } else { millis_of(text.trim_suffix(unit).trim_end(), unit) };
     millis.map(Duration::from_millis).ok_or_else(|| "a duration such as 500ms, 2s, 1m or 1h".to_owned())
+}
+
+/// Multiplies a decimal number by a unit. The library reads them one by one, since it takes no fraction of a day.
+fn millis_of(number: &str, unit: &str) -> Option<u64> {
+    let is_taken = unit.starts_with(['s', 'm', 'h', 'd', 'w']) && unit.chars().all(char::is_alphabetic);
+    let unit = is_taken.then(|| SpanParser::new().parse_span(format!("1{unit}")).ok())??;
+    let unit = unit.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?.unsigned_abs().as_millis();
+    let billionths = SpanParser::new().parse_unsigned_duration(format!("{number}s")).ok()?.as_nanos();
+    (billionths.checked_mul(unit).filter(|_| unit > 0)? / 1_000_000_000).try_into().ok()
 }
 
 /// Parses a size such as `64MiB`, `1.5GiB`, `500kB`, `512mb` or `2G`, or a whole number of bytes. The error describes
@@ -61,11 +69,14 @@ mod tests {
         {
             assert_eq!(duration(text), Ok(Duration::from_millis(millis)), "{text}");
         }
+        assert_eq!(["1.5d", "2 weeks"].map(duration), [36, 336].map(|hours| Ok(Duration::from_hours(hours))));
         for text in ["", "5", "ms", "-1s", "1.s", "1..2s", "5 parsecs", "99999999999999999999h", "1e3s", "½s"]
         {
             assert!(duration(text).is_err(), "{text}");
         }
-        for text in ["5M", "1month", "1y", "500us", "1 5s", "1m30s", "18446744073709551615s 1000ms"] {
+        for text in
+            ["5M", "1month", "1y", "500us", "5micros", "1 5s", "1m30s", "18446744073709551615s 1000ms"]
+        {
             assert!(duration(text).is_err(), "{text}");
         }
     }

@@ -5,6 +5,7 @@
 //! second. Without a pulse they count as *stalled*, and after a longer time as *stuck*. A stuck frontend fails its
 //! health checks and polls, so that a standby takes over.
 
+use std::mem::DropGuard;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -96,7 +97,7 @@ impl CommandThreads {
     /// Returns once the threads have been stuck for so long that only a restart will help.
     pub(crate) async fn watch(&self, report: impl Fn(bool)) {
         // No pulse comes afterwards, which must not count as a pause.
-        scopeguard::defer!(self.pauses.end_pulses());
+        let _pulses = DropGuard::new((), |()| self.pauses.end_pulses());
         let mut stall = Stall::default();
         while stall.stuck_checks < STUCK_CHECKS_MAX {
             self.pauses.pulse();

@@ -2,15 +2,16 @@
 //! as "10 minutes ago".
 
 use anyhow::{Context, bail};
-use chrono::format::{Parsed, StrftimeItems, parse_and_remainder};
-use chrono::{DateTime, NaiveDateTime};
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::fmt::strtime::BrokenDownTime;
+use jiff::tz::{Offset, TimeZone};
 use tercet_cli::units::duration;
-use tercet_common::UnixMillis;
-use tz::TimeZone;
+use tercet_common::{UnixMillis, strptime};
 
 const EXPECTED: &str =
     "expected a moment such as 2026-12-27T14:03:00Z, \"2026-12-27 14:03\", 14:03 or \"10 minutes ago\"";
-/// The forms of a moment in chrono's notation, each as the parts before and after its optional zone. Those with a
+/// The forms of a moment in the notation of `strptime`, each as the parts before and after its optional zone. Those with a
 /// weekday are what `date` prints in the English locales.
 const FORMS: [(&str, &str); 12] = [
     ("%FT%T%.f", ""),
@@ -26,12 +27,10 @@ const FORMS: [(&str, &str); 12] = [
     ("%A %d %B %Y %r", ""),
     ("%A %d %B %Y %T", ""),
 ];
-const DAY_SECONDS: i64 = 86_400;
 
 pub(super) fn local_zone() -> TimeZone {
-    let zone = std::env::var("TZ").map_or_else(|_| TimeZone::local(), |name| TimeZone::from_posix_tz(&name));
     // As for `date`, a zone that is unknown is UTC.
-    zone.unwrap_or_else(|_| TimeZone::utc())
+    TimeZone::try_system().unwrap_or(TimeZone::UTC)
 }
 
 /// Parses a moment, absolute or relative to `now`. A time without a zone is in the zone `local`. A time without a date
@@ -48,30 +47,26 @@ pub(super) fn parse(text: &str, now: UnixMillis, local: &TimeZone) -> anyhow::Re
     // `date -R` has a comma behind the weekday, and `date -Ins` one before the fraction.
     let text = text.to_ascii_uppercase().replace(", ", " ").replace(',', ".");
     let (parsed, name) = FORMS.iter().find_map(|form| read(&text, *form)).context(EXPECTED)?;
-    let fixed = parsed.offset().map(TimeZone::fixed).transpose()?;
-    let (zone, now) = (fixed.as_ref().unwrap_or(local), now.0 / 1000);
-    let there = DateTime::from_timestamp(now + i64::from(zone.find_local_time_type(now)?.ut_offset()), 0);
+    let zone = parsed.offset().map_or_else(|| local.clone(), TimeZone::fixed);
     let date = match parsed.day() {
-        Some(_) => parsed.to_naive_date().context(EXPECTED)?,
-        None => there.context("the clock is wrong")?.date_naive(),
+        Some(_) => parsed.to_date().context(EXPECTED)?,
+        None => zone.to_datetime(Timestamp::from_millisecond(now.0).context("the clock is wrong")?).date(),
     };
-    in_zone(date.and_time(parsed.to_naive_time().context(EXPECTED)?), zone, name)
+    in_zone(date.to_datetime(parsed.to_time().context(EXPECTED)?), &zone, name)
 }
 
 /// Reads `text` in one of the [`FORMS`]. Also returns the name of its zone, unless that gives an offset.
-fn read<'a>(text: &'a str, (before, after): (&str, &str)) -> Option<(Parsed, Option<&'a str>)> {
-    let mut parsed = Parsed::new();
-    let rest = parse_and_remainder(&mut parsed, text, StrftimeItems::new(before)).ok()?.trim_start();
-    let (zone, rest) = rest.split_once(' ').unwrap_or((rest, ""));
-    let mut add =
-        |text: &str, form: &str| chrono::format::parse(&mut parsed, text, StrftimeItems::new(form)).ok();
-    add(rest, after)?;
+fn read<'a>(text: &'a str, (before, after): (&str, &str)) -> Option<(BrokenDownTime, Option<&'a str>)> {
+    let whole = |form: &str, text| strptime::parse_prefix(form, text).filter(|(_, rest)| rest.is_empty());
+    let (mut parsed, rest) = strptime::parse_prefix(before, text)?;
+    let (zone, rest) = rest.trim_start().split_once(' ').unwrap_or((rest.trim_start(), ""));
+    parsed.set_year(whole(after, rest)?.0.year().or(parsed.year())).ok()?;
     match zone {
         "" => {}
-        "Z" | "UTC" | "GMT" => add("+00", "%#z")?,
+        "Z" | "UTC" | "GMT" => parsed.set_offset(Some(Offset::UTC)),
         "AM" | "PM" => return None,
         name if name.chars().all(char::is_alphabetic) => return Some((parsed, Some(name))),
-        offset => add(offset, "%#z")?,
+        offset => parsed.set_offset(whole("%z", offset)?.0.offset()),
     }
     Some((parsed, None))
 }
@@ -80,15 +75,13 @@ fn read<'a>(text: &'a str, (before, after): (&str, &str)) -> Option<(Parsed, Opt
 ///
 /// `name` is the zone abbreviation that the user wrote. It must be one of `zone`'s own, because names such as CST stand
 /// for several offsets.
-fn in_zone(time: NaiveDateTime, zone: &TimeZone, name: Option<&str>) -> anyhow::Result<UnixMillis> {
-    let (time, mut moments) = (time.and_utc(), Vec::new());
-    for near in [-DAY_SECONDS, DAY_SECONDS] {
-        let rule = zone.find_local_time_type(time.timestamp() + near)?;
-        let offset = i64::from(rule.ut_offset());
-        if zone.find_local_time_type(time.timestamp() - offset)? == rule
-            && name.is_none_or(|name| name.eq_ignore_ascii_case(rule.time_zone_designation()))
+fn in_zone(time: DateTime, zone: &TimeZone, name: Option<&str>) -> anyhow::Result<UnixMillis> {
+    let (readings, mut moments) = (zone.to_ambiguous_timestamp(time), Vec::new());
+    for moment in [readings.earlier()?, readings.later()?] {
+        if zone.to_datetime(moment) == time
+            && name.is_none_or(|name| name.eq_ignore_ascii_case(zone.to_offset_info(moment).abbreviation()))
         {
-            moments.push(UnixMillis(time.timestamp_millis() - offset * 1000));
+            moments.push(UnixMillis(moment.as_millisecond()));
         }
     }
     moments.dedup();
@@ -106,7 +99,7 @@ mod tests {
     use super::*;
 
     fn berlin() -> TimeZone {
-        TimeZone::from_posix_tz("CET-1CEST,M3.5.0,M10.5.0/3").unwrap()
+        TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap()
     }
 
     #[test]
@@ -157,7 +150,7 @@ mod tests {
         }
         assert_eq!(offset("2026-12-27T14:03:00.123456Z"), Some(123));
         assert_eq!(offset("@1798380180.5"), Some(500));
-        assert_eq!(offset("Mon Dec  7 14:03:00 UTC 2026"), Some(-20 * DAY_SECONDS * 1000));
+        assert_eq!(offset("Mon Dec  7 14:03:00 UTC 2026"), Some(-20 * 86_400_000));
         for text in [
             "",
             "ago",

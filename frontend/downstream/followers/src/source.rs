@@ -1,5 +1,6 @@
 //! A cluster as the source of followers.
 
+use std::mem::DropGuard;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Weak};
 
@@ -68,10 +69,10 @@ impl Source {
     /// Runs the streams for as long as it is polled, which must end with the tenure.
     pub async fn serve(&self) {
         self.state.lock().is_served = true;
-        scopeguard::defer! {
+        let _served = DropGuard::new((), |()| {
             self.state.lock().is_served = false;
             self.end_stream("this frontend is no longer the active one");
-        }
+        });
         loop {
             self.has_stream.notified().await;
             let Some(stream) = self.state.lock().stream.clone() else { continue };

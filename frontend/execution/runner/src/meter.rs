@@ -5,6 +5,7 @@
 
 use std::cell::RefCell;
 use std::future::poll_fn;
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -27,7 +28,7 @@ impl Meter {
     /// The guard must not be held across an `await`.
     #[inline]
     pub fn enter(&self) -> impl Drop + use<> {
-        scopeguard::guard(CURRENT.replace(Some(self.clone())), |earlier| CURRENT.set(earlier))
+        DropGuard::new(CURRENT.replace(Some(self.clone())), |earlier| CURRENT.set(earlier))
     }
 
     /// Returns the time of the work that has ended since the last call.

@@ -2,6 +2,8 @@
 //!
 //! `redis-protocol` encodes what it can at little cost. ARCHITECTURE.md says why it does not encode the rest.
 
+use std::fmt::NumBuffer;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use redis_protocol::resp2::types::BorrowedFrame as Resp2Frame;
 use redis_protocol::resp3::types::{BorrowedFrame as Resp3Frame, VerbatimStringFormat};
@@ -186,11 +188,11 @@ fn line(kind: u8, text: &[u8], out: &mut BytesMut) {
 }
 
 fn integer(n: i64, out: &mut BytesMut) {
-    line(b':', itoa::Buffer::new().format(n).as_bytes(), out);
+    line(b':', n.format_into(&mut NumBuffer::new()).as_bytes(), out);
 }
 
 fn length(kind: u8, n: usize, out: &mut BytesMut) {
-    line(kind, itoa::Buffer::new().format(n).as_bytes(), out);
+    line(kind, n.format_into(&mut NumBuffer::new()).as_bytes(), out);
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 //! its tenure ends.
 
 use std::collections::BTreeMap;
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -114,11 +115,11 @@ impl Indexes {
     /// Builds a shard's indexes before any search asks for them, and ends them when the future is dropped.
     pub fn serve<'a>(&'a self, shard: &'a Coordinator) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            scopeguard::defer! {
+            let _known = DropGuard::new((), |()| {
                 let mut known = self.known.lock();
                 known.live.retain(|_, Running(live)| !live.coordinator.is_same_tenure(shard));
                 known.planned.retain(|Running(live)| !live.coordinator.is_same_tenure(shard));
-            }
+            });
             loop {
                 let changed = self.changed.notified();
                 if self.start_all(shard).await.is_ok() {

@@ -3,6 +3,7 @@
 //! Clients lock and commit in their own tasks, under a mutex that is never held while a command
 //! computes. One task takes the turns: it sends the log's batches and gives the answers.
 
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -145,7 +146,7 @@ impl Transactor {
     /// result is dropped. See [`Event::Pause`].
     pub(super) async fn pause(&self) -> Result<impl Send + Sync + use<>, OpError> {
         self.context.readiness.check()?;
-        let paused = scopeguard::guard(self.events.clone(), |events| events.send(Event::Resume));
+        let paused = DropGuard::new(self.events.clone(), |events| events.send(Event::Resume));
         self.barrier(Event::Pause).await.map(|()| paused)
     }
 

@@ -11,6 +11,7 @@
 //! Large values have their own lane, so that small requests do not wait behind them, and so have the puts of upkeep.
 //! Nothing is retried here: a broken stream loses its requests, and the core decides what to do.
 
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -284,7 +285,7 @@ impl Link {
     /// Awaits a unary call that stores or reads a piece of a large value, and counts it for [`Self::stalled_for`].
     pub async fn await_piece<F: Future>(&self, call: F) -> F::Output {
         self.unanswered.lock().begin(Work::Piece, Instant::now());
-        let mut answered_at = scopeguard::guard(None, |at| self.unanswered.lock().end(Work::Piece, at));
+        let mut answered_at = DropGuard::new(None, |at| self.unanswered.lock().end(Work::Piece, at));
         let answer = call.await;
         *answered_at = Some(Instant::now());
         answer
@@ -430,7 +431,7 @@ impl Link {
         *self.channel.lock() = Some(bulk.clone());
         let [small_lane, bulk_lane, upkeep_lane] = &self.lanes;
         // All streams of the connection end together.
-        scopeguard::defer!(self.lanes.iter().for_each(|lane| lane.close()));
+        let _lanes = DropGuard::new((), |()| self.lanes.iter().for_each(|lane| lane.close()));
         let small_replies = self.open(small, Lane::Small, target).await?;
         let bulk_replies = self.open(bulk.clone(), Lane::Bulk, target).await?;
         let upkeep_replies = self.open(bulk.clone(), Lane::Upkeep, target).await?;

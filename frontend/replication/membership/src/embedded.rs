@@ -5,6 +5,7 @@
 //! configuration in force. "Embedded" means that the workers themselves store the ring configuration, without an
 //! outside service.
 
+use std::mem::DropGuard;
 use std::sync::Arc;
 
 use futures_util::StreamExt;
@@ -113,7 +114,7 @@ impl Embedded {
         let proposed = self.ring_manager.lock().propose(next.clone(), self.shared.now());
         proposed.map_err(|stale| MembershipError::Stale { expected, current: stale.current })?;
         // The proposal is withdrawn when this stops waiting, unless a worker may already have voted for it.
-        scopeguard::defer!(self.ring_manager.lock().withdraw(&next));
+        let _proposal = DropGuard::new((), |()| self.ring_manager.lock().withdraw(&next));
         self.proposed.notify_one();
         let is_later =
             |ring: &Option<Arc<RingConfig>>| ring.as_ref().is_some_and(|ring| ring.epoch > expected);

@@ -2,6 +2,7 @@
 //! each shows the worst value among the shards.
 
 use std::collections::BTreeMap;
+use std::mem::DropGuard;
 
 use parking_lot::Mutex;
 use tercet_monitoring::metrics::{
@@ -32,10 +33,10 @@ pub(super) fn report_gap(reason: &str) {
 /// Shows a shipper's `status` in the archive's gauges for as long as this is polled.
 pub(super) async fn keep_showing(status: impl Fn() -> ArchiveStatus) {
     let id: u64 = rand::random();
-    scopeguard::defer! {
+    let _shown = DropGuard::new((), |()| {
         SHOWN.lock().remove(&id);
         export_metrics();
-    }
+    });
     loop {
         let status = status();
         SHOWN.lock().insert(id, status);

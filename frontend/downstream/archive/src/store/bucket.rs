@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use http::{HeaderMap, HeaderName, HeaderValue};
+use jiff::fmt::friendly::SpanParser;
 use md5::{Digest, Md5};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
 use object_store::client::HttpConnector;
@@ -50,7 +51,10 @@ impl Bucket {
                     options = certificates.into_iter().fold(options, ClientOptions::with_root_certificate);
                 }
                 Ok(Key::Client(ClientConfigKey::ReadTimeout)) => {
-                    let parsed = humantime::parse_duration(value).ok().filter(|time| !time.is_zero());
+                    let parsed = SpanParser::new()
+                        .parse_unsigned_duration(value.trim())
+                        .ok()
+                        .filter(|time| !time.is_zero());
                     read_timeout =
                         parsed.with_context(|| format!("{name} must be a duration such as 90s"))?;
                 }

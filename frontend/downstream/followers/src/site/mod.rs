@@ -9,6 +9,7 @@ mod intake;
 mod room;
 mod switch;
 
+use std::mem::DropGuard;
 use std::sync::atomic::{AtomicBool, AtomicI64};
 use std::sync::{Arc, OnceLock};
 
@@ -101,7 +102,7 @@ impl Site {
     /// the spool meanwhile.
     pub async fn serve(&self, spool: Option<Arc<Shipper>>) {
         self.shared.spool.send_replace(spool);
-        scopeguard::defer!(drop(self.shared.spool.send_replace(None)));
+        let _served = DropGuard::new((), |()| drop(self.shared.spool.send_replace(None)));
         // This lets a new tenure show the lag even if no importer runs.
         while self.coordinator.is_read_only() && self.progress().await.is_err() {
             sleep(RETRY_AFTER).await;

@@ -1,5 +1,7 @@
 //! The commands INCR, DECR, INCRBY and DECRBY.
 
+use std::fmt::NumBuffer;
+
 use bytes::Bytes;
 use tercet_common::{Key, Value};
 
@@ -67,7 +69,7 @@ fn add(key: Key, increment: i64) -> Call {
         let new = old
             .checked_add(increment)
             .ok_or(CommandError::text("ERR increment or decrement would overflow"))?;
-        let text = Bytes::copy_from_slice(itoa::Buffer::new().format(new).as_bytes());
+        let text = Bytes::copy_from_slice(new.format_into(&mut NumBuffer::new()).as_bytes());
         view.set_value(0, Value::String(text));
         view.notify(0, Event::string("incrby"));
         Ok(Reply::Integer(new))

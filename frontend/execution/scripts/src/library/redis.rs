@@ -1,5 +1,7 @@
 //! The Lua table `redis`, through which scripts call commands, build replies and write to the log.
 
+use std::fmt::NumBuffer;
+
 use bytes::Bytes;
 use mlua::{Lua, Table, Value};
 use smallvec::SmallVec;
@@ -79,7 +81,7 @@ fn words(args: &Args<'_>) -> Result<Vec<Bytes>, Raise> {
                 }
                 text.extend_from_slice(&word);
             }
-            Value::Integer(n) => text.extend_from_slice(itoa::Buffer::new().format(*n).as_bytes()),
+            Value::Integer(n) => text.extend_from_slice(n.format_into(&mut NumBuffer::new()).as_bytes()),
             Value::Number(n) => text.extend_from_slice(double::format(*n).as_bytes()),
             _ => return Err(error("Lua redis lib command arguments must be strings or integers")),
         }

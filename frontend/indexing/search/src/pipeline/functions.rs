@@ -1,12 +1,12 @@
 //! The built-in functions of APPLY and FILTER expressions. Times are seconds since 1970, in UTC.
 
-use std::fmt::Write;
-
 use bytes::Bytes;
-use chrono::format::{Parsed, StrftimeItems};
-use chrono::{DateTime, Datelike, Utc};
+use jiff::fmt::strtime::{BrokenDownTime, Config, PosixCustom};
+use jiff::tz::{Offset, TimeZone};
+use jiff::{Timestamp, ZonedDateTime};
 use memchr::memmem;
 use tercet_commands::geo::Point;
+use tercet_common::strptime;
 
 use super::Cell;
 use crate::Result;
@@ -21,7 +21,7 @@ const TIME_FORMAT: &str = "%FT%TZ";
 #[derive(Clone, Copy)]
 pub(super) enum Function {
     OfNumber(fn(f64) -> f64),
-    OfTime(fn(DateTime<Utc>) -> i64),
+    OfTime(fn(&ZonedDateTime) -> i64),
     /// A function that takes cells of any type. A result of `None` becomes null.
     General(fn(&[Cell]) -> Option<Cell>),
     /// A function of any cells whose result may take a whole cell for each byte of its arguments. That memory
@@ -62,12 +62,12 @@ impl Function {
             b"minute" => (1..=1, OfTime(|time| round_down(time, 60))),
             b"hour" => (1..=1, OfTime(|time| round_down(time, 60 * 60))),
             b"day" => (1..=1, OfTime(|time| round_down(time, DAY))),
-            b"month" => (1..=1, OfTime(|time| round_down(time, DAY) - DAY * i64::from(time.day0()))),
+            b"month" => (1..=1, OfTime(|time| round_down(time, DAY) - DAY * i64::from(time.day() - 1))),
             b"year" => (1..=1, OfTime(|time| time.year().into())),
-            b"dayofweek" => (1..=1, OfTime(|time| time.weekday().num_days_from_sunday().into())),
+            b"dayofweek" => (1..=1, OfTime(|time| time.weekday().to_sunday_zero_offset().into())),
             b"dayofmonth" => (1..=1, OfTime(|time| time.day().into())),
-            b"dayofyear" => (1..=1, OfTime(|time| time.ordinal0().into())),
-            b"monthofyear" => (1..=1, OfTime(|time| time.month0().into())),
+            b"dayofyear" => (1..=1, OfTime(|time| (time.day_of_year() - 1).into())),
+            b"monthofyear" => (1..=1, OfTime(|time| (time.month() - 1).into())),
 
             b"geodistance" => (2..=4, General(geo_distance)),
             _ => return Err(about("Unknown function name '{}'", name)),
@@ -84,7 +84,7 @@ impl Function {
         budget.step(4)?;
         Ok(match self {
             Self::OfNumber(function) => Cell::Number(args[0].to_number().map_or(f64::NAN, function)),
-            Self::OfTime(function) => time(&args[0]).map(|time| function(time) as f64).into(),
+            Self::OfTime(function) => time(&args[0]).map(|time| function(&time) as f64).into(),
             Self::General(function) => function(args).unwrap_or_default(),
             Self::Expanding(function) => {
                 budget.allocate(
@@ -155,34 +155,34 @@ fn split(args: &[Cell]) -> Option<Cell> {
     Some(Cell::List(parts.collect()))
 }
 
-fn time(cell: &Cell) -> Option<DateTime<Utc>> {
-    DateTime::from_timestamp(cell.to_number().filter(|seconds| seconds.is_finite())? as i64, 0)
+fn time(cell: &Cell) -> Option<ZonedDateTime> {
+    let seconds = cell.to_number().filter(|seconds| seconds.is_finite())?;
+    Some(Timestamp::from_second(seconds as i64).ok()?.to_zoned_datetime(TimeZone::UTC))
 }
 
-fn round_down(time: DateTime<Utc>, seconds: i64) -> i64 {
-    time.timestamp().div_euclid(seconds) * seconds
+fn round_down(time: &ZonedDateTime, seconds: i64) -> i64 {
+    time.timestamp().as_second().div_euclid(seconds) * seconds
 }
 
 fn format_time(args: &[Cell]) -> Option<Cell> {
-    let (format, mut out) = (args.get(1).map_or(Some(TIME_FORMAT), string)?, String::new());
-    write!(out, "{}", time(&args[0])?.format(format)).ok()?;
-    Some(Cell::Text(out.into()))
+    let (format, time) = (args.get(1).map_or(Some(TIME_FORMAT), string)?, time(&args[0])?);
+    let posix = Config::new().custom(PosixCustom::new());
+    Some(Cell::Text(BrokenDownTime::from(&time).to_string_with_config(&posix, format).ok()?.into()))
 }
 
 /// Parses a text as a time, with an optional format, and returns its Unix time in seconds. Parts that the
 /// format leaves out are taken from the start of the year or the day.
 fn parse_time(args: &[Cell]) -> Option<Cell> {
-    let (format, mut parsed) = (args.get(1).map_or(Some(TIME_FORMAT), string)?, Parsed::new());
-    chrono::format::parse(&mut parsed, string(&args[0])?, StrftimeItems::new(format)).ok()?;
-    if parsed.timestamp().is_none() {
-        // A part that is set already refuses another value.
-        _ = (parsed.set_hour(0), parsed.set_minute(0));
-        if parsed.to_naive_date().is_err() {
-            _ = (parsed.set_month(1), parsed.set_day(1));
-        }
+    let format = args.get(1).map_or(Some(TIME_FORMAT), string)?;
+    let (mut time, "") = strptime::parse_prefix(format, string(&args[0])?)? else { return None };
+    if time.to_date().is_err() {
+        time.set_month(time.month().or(Some(1))).ok()?;
+        time.set_day(time.day().or(Some(1))).ok()?;
     }
-    _ = parsed.set_offset(0);
-    Some(Cell::Number(parsed.to_datetime().ok()?.timestamp() as f64))
+    time.set_hour(time.hour().or(Some(0))).ok()?;
+    time.set_minute(time.minute().or(Some(0))).ok()?;
+    time.set_offset(time.offset().or(Some(Offset::UTC)));
+    Some(Cell::Number(time.to_timestamp().ok()?.as_second() as f64))
 }
 
 /// Returns the distance between two points in meters, rounded to a hundredth. Each point is given as one text

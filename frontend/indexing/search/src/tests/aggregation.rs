@@ -73,6 +73,8 @@ fn expressions() {
         ("contains('banana', 'an') + startswith('ab', \"a\") + strlen('é')", "5"),
         ("timefmt(month(1700000000))", "2023-11-01T00:00:00Z"),
         ("parsetime('2023-11', '%Y-%m')", "1698796800"),
+        ("parsetime('14 Nov 2023 11:13:20 PM +01:00', '%d %B %Y %r %z')", "1700000000"),
+        ("timefmt(1700000000, '%c %Z')", "Tue Nov 14 22:13:20 2023 UTC"),
         ("parsetime(timefmt(1700000000))", "1700000000"),
         ("exists(timefmt(0, '%!'))", "0"),
         ("year(1700000000) + dayofweek(1700000000)", "2025"),
