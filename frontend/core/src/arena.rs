@@ -23,7 +23,9 @@ impl Id {
 }
 
 struct Entry<T> {
+    /// The generation that an id needs to find `item`. It changes before the entry is used again.
     generation: u64,
+    /// The item, or `None` while the entry is free.
     item: Option<T>,
 }
 
@@ -33,7 +35,9 @@ const WORD: usize = u64::BITS as usize;
 /// A slab of items that are addressed by [`Id`]. The id of a removed item does not find a later item in the
 /// same entry.
 pub(super) struct Arena<T> {
+    /// The entries, at the indexes that their ids contain.
     entries: Vec<Entry<T>>,
+    /// The indexes of the entries that have no item.
     free: Vec<u32>,
     /// One bit per occupied entry, so that iterating stays fast when a burst has left many free
     /// ones.

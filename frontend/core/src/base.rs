@@ -29,14 +29,17 @@ use crate::{Counts, Group, Outbox, Replicas, WorkerIx};
 /// Invariant: the read ends with [`Outcome::Done`] or [`Outcome::Damaged`] only while the partition still has its
 /// `stamp`. After the former, `answers` has only those that may be used, with the highest ballot first.
 pub(super) struct Base {
+    /// The operations that are applied to the base once it is known.
     batch: Batch,
     /// The stamp under which the replicas were asked.
     stamp: Stamp,
     /// The replicas that have been asked, and whether each one's request has failed.
     asked: SmallVec<(WorkerIx, bool), 3>,
+    /// The version that each replica has answered with.
     answers: SmallVec<(WorkerIx, ReplicaVersion), 3>,
     /// Each answering replica's vote, from which damaged copies are judged.
     votes: SmallVec<Vote, 3>,
+    /// The number of times that the read's timer has fired, which sets the next delay.
     attempts: u32,
 }
 

@@ -32,6 +32,7 @@ const COMBINE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Invariant: the ballots in `sent` rise. Once the batch is `touched`, it stays so, and fails only as uncertain.
 #[derive(Default)]
 pub(super) struct Batch {
+    /// The operations, in the order of their arrival.
     ops: Vec<Queued>,
     /// Ballots under which the operations' present results were sent.
     sent: SmallVec<Ballot, 1>,

@@ -33,6 +33,7 @@ const KEY_COUNTER_BYTES: usize = 32;
 /// Invariant: a version is given out only in the generation in which it was kept, and a key's new version always
 /// displaces the old one, even if it does not fit itself.
 pub(super) struct OwnerCache {
+    /// The version of each cached key.
     keys: Cache<Key, Cached>,
     /// Reads whose keys have not been looked up yet. Lookups are batched so that their CPU cache misses overlap.
     arrived: Vec<ReadRequest>,
@@ -41,11 +42,13 @@ pub(super) struct OwnerCache {
 /// A key's last chosen version. Valid while the partition's generation is unchanged.
 #[derive(Clone)]
 struct Cached {
+    /// The partition's generation when the version was kept.
     generation: u64,
     /// The key's row, or `None` if the key has no row or its row is older than a flush.
     row: Option<Arc<Row>>,
     /// A quorum that holds it.
     holders: Replicas,
+    /// The bytes that this version takes of the cache's capacity.
     footprint: usize,
 }
 
@@ -57,8 +60,11 @@ impl Footprint for Cached {
 
 /// A read whose answer is known and has to be proven.
 pub(super) struct CachedRead {
+    /// The read that waits for the proof.
     request: ReadRequest,
+    /// The promise that a quorum must still hold for the answer to be current.
     promise: Promise,
+    /// The version to answer with.
     cached: Cached,
 }
 

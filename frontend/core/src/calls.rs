@@ -28,9 +28,13 @@ impl CallId {
 /// A replica call that ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ended {
+    /// The worker that was called.
     pub worker: WorkerIx,
+    /// The kind of the request.
     pub kind: CallKind,
+    /// How the call ended.
     pub outcome: CallOutcome,
+    /// The time from sending the request to its end.
     pub took: Duration,
 }
 
@@ -131,9 +135,13 @@ impl Answer {
 
 /// A request to a replica that has not been answered yet.
 pub(super) struct Call {
+    /// The worker that was called.
     worker: WorkerIx,
+    /// The part of the core that gets the answer.
     target: Target,
+    /// The kind of the request.
     kind: CallKind,
+    /// When the request was handed to the shell.
     sent: Duration,
     /// The request's approximate size in bytes, which counts towards its worker's bytes in flight.
     weight: usize,
@@ -215,6 +223,7 @@ impl Call {
 /// Invariant: each worker's entry in `loads` is the sum over its calls.
 #[derive(Default)]
 pub(super) struct Calls {
+    /// The calls, by the ids that their answers carry.
     calls: Arena<Call>,
     /// The work that each worker has been sent and not answered, by worker index.
     loads: Vec<Load>,
@@ -222,7 +231,9 @@ pub(super) struct Calls {
 
 #[derive(Clone, Default, PartialEq, Debug)]
 struct Load {
+    /// The sum of the calls' weights.
     bytes: usize,
+    /// The number of calls that repair a copy.
     repairs: usize,
 }
 

@@ -17,10 +17,12 @@ const OVERHEAD_BYTES: usize = 160;
 
 /// The cache of open collections.
 pub(super) struct CollectionCache {
+    /// The decoded collection of each cached key.
     keys: Cache<Key, Kept>,
     /// The one collection that is kept although it is too large for the cache. It was decoded from a body,
     /// and is needed until it has been moved into pages.
     huge: Option<Kept>,
+    /// The source from which the collections load their pages.
     pub(super) pager: Arc<Pager>,
 }
 
@@ -29,6 +31,7 @@ struct Kept {
     row: Arc<Row>,
     /// The id of the body in which the collection is stored, if it is stored apart from its row.
     body: Option<BodyId>,
+    /// The bytes that this collection takes of the cache's capacity.
     footprint: usize,
 }
 

@@ -30,6 +30,7 @@ pub fn put_life(replica_timeout: Duration, slow_timeout: Duration) -> Duration {
 /// failed one.
 #[derive(Default)]
 pub(super) struct Signs {
+    /// The time of the worker's last reply.
     replied_at: Duration,
     /// The time of the worker's last keepalive, if it has sent one.
     alive_at: Option<Duration>,
@@ -43,6 +44,7 @@ pub(super) struct Signs {
 
 /// The facts about an unanswered call by which its timeout is judged.
 pub(super) struct Unanswered {
+    /// When the call's request was handed to the shell.
     pub(super) sent: Duration,
     /// The approximate bytes of all unanswered requests to the call's worker.
     pub(super) worker_bytes: usize,

@@ -18,6 +18,7 @@ const GENERATION_KEYS: usize = 50_000;
 pub(super) struct ExpiryClock {
     /// The time by which clients' keys expire. It differs from `time_of_day` only while their expiry is suspended.
     for_clients: UnixMillis,
+    /// The time by which Tercet's own keys expire.
     time_of_day: UnixMillis,
 }
 
@@ -67,6 +68,7 @@ pub(super) struct ExpiredKeys {
     older: HashMap<u64, (UnixMillis, Announcer)>,
     /// The latest expiry time among the forgotten keys.
     forgotten: Option<UnixMillis>,
+    /// The hasher that turns keys into the numbers of both generations.
     hasher: DefaultHashBuilder,
 }
 

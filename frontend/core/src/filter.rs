@@ -61,33 +61,43 @@ pub(super) struct Filters {
 /// The Bloom filter of one partition's keys, with the state of its build. It is valid for one term only.
 #[derive(Default)]
 struct Filter {
+    /// The last filter that was built to its end. It answers for the hashes that `build` has not covered yet.
     complete: Option<Bloom>,
     /// The number of key hashes that a rebuild may fetch, earned since the last build began. It affects only
     /// costs, and never an answer.
     credit: usize,
     /// The number of tombstones that the last build has left out. A rebuild may have to fetch them again.
     skipped: usize,
+    /// The build that is under way.
     build: Option<Build>,
     /// The number of stretches whose requests have failed. It selects the replica that the next request
     /// avoids, so that each failure leads to another quorum.
     failures: usize,
+    /// The time before which no stretch is requested, after a failure or a lack of memory.
     paused_until: Duration,
+    /// When the filter was last needed. One that stays idle may be dropped.
     used_at: Duration,
 }
 
 struct Build {
+    /// The filter as far as it has been built.
     bloom: Bloom,
     /// The key hash up to which the build has come. The filter has all keys below this hash.
     covered: KeyHash,
+    /// The request for the next range of hashes, while it is unanswered.
     stretch: Option<Stretch>,
 }
 
 /// The fetch of the next range of key hashes for a filter: the same digest is requested from each replica of
 /// a quorum.
 struct Stretch {
+    /// The number of this request, by which answers to earlier ones are recognized.
     round: u32,
+    /// The partition's generation when the replicas were asked. Their answers are void in any other.
     generation: u64,
+    /// The number of replicas that were asked. All of them must answer.
     asked: usize,
+    /// The answers so far.
     digests: Vec<Digest>,
 }
 

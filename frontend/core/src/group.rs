@@ -12,8 +12,11 @@ pub type Replicas = SmallVec<WorkerIx, 3>;
 /// majority of `replicas` and a majority of `next`. See `docs/protocol/ring-changes.md#ring-changes`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Group {
+    /// The epoch of the ring configuration that names these replicas.
     pub epoch: Epoch,
+    /// The replicas that hold the partition, in preference order.
     pub replicas: Replicas,
+    /// The replicas that are to hold the partition after a joint epoch.
     pub next: Option<Replicas>,
 }
 

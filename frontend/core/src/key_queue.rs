@@ -41,6 +41,7 @@ pub(super) struct QueueStep {
     pub(super) send: Replicas,
     /// The delay after which the queue's timer has to fire.
     pub(super) timer: Option<Duration>,
+    /// How the base read or the put has ended, or `None` if it goes on.
     pub(super) outcome: Option<Outcome>,
 }
 
@@ -77,8 +78,11 @@ impl From<Outcome> for QueueStep {
 /// Invariant: at most one batch is under way, and all its operations arrived before those in `waiting`. Meanwhile
 /// there is no `last_put`, so a put that fails leaves no base behind.
 pub(super) struct KeyQueue {
+    /// The key that all of the queue's operations have.
     key: Key,
+    /// The operations that are in no batch yet, in the order of their arrival.
     waiting: VecDeque<Queued>,
+    /// The step that is under way, with its batch.
     phase: Phase,
     /// This owner's last acknowledged put of the key. It is no longer valid once the partition's generation changes.
     last_put: Option<LastPut>,
@@ -89,7 +93,9 @@ pub(super) struct KeyQueue {
 }
 
 struct LastPut {
+    /// The partition's generation at the time of the put.
     generation: u64,
+    /// The version that was put, which is the base of the next batch.
     row: Row,
     /// A quorum of replicas that have stored the row.
     holders: Replicas,
@@ -304,7 +310,9 @@ impl KeyQueue {
 /// Invariant: `ids` has exactly one entry for each queue, and no queue is idle between two events.
 #[derive(Default)]
 pub(super) struct KeyQueues {
+    /// The queues, by the ids that calls and timers carry.
     queues: Arena<KeyQueue>,
+    /// The id of each key's queue.
     ids: HashMap<Key, Id>,
 }
 

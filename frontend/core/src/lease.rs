@@ -29,12 +29,16 @@ pub type LeaseClock = Box<dyn Fn() -> Duration + Send>;
 /// Invariant: a lease covers a partition only while a quorum of its replicas, and one of the log's, have granted it
 /// under this frontend's promises in a stable epoch.
 pub(super) struct Lease {
+    /// This frontend, in whose name the leases are requested.
     holder: Incarnation,
+    /// How long each grant lasts.
     length: Duration,
+    /// The clock by which grants end.
     clock: LeaseClock,
     /// The partition of the transaction log and its replicas, which must have granted the lease too. Another
     /// core may serve that partition.
     log: Option<(PartitionId, Group)>,
+    /// The time on `clock` at which the next renewal is due.
     renew_at: Duration,
 }
 

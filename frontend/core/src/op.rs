@@ -145,6 +145,7 @@ pub struct Written {
     /// The ballot of the key's version after the write. After [`Change::Keep`], it is that of the version
     /// that was confirmed.
     pub ballot: Ballot,
+    /// The vector clock of the version with that ballot.
     pub clock: VectorClock,
     /// Replicas whose commit was waited for, in preference order.
     pub synchronous: Vec<WorkerId>,
@@ -224,11 +225,14 @@ pub trait Update: Send {
 
 /// A read of one key. `done` is answered exactly once, with `None` if no live version exists.
 pub struct ReadOp {
+    /// The key to read.
     pub key: Key,
+    /// The replicas that have to vouch for the answer.
     pub level: ReadLevel,
     /// Whether the reader needs the value's bytes. If not, a large value may be returned without them
     /// ([`Content::Large`]).
     pub whole: bool,
+    /// The callback for the answer.
     pub done: Box<dyn Reader>,
 }
 
@@ -250,10 +254,12 @@ impl<F: FnOnce(Result<Option<Found>, OpError>) + Send> Reader for F {
 
 /// A write of one key. Its `update` decides the new content, and receives the outcome.
 pub struct WriteOp {
+    /// The key to write.
     pub key: Key,
     /// Whether the update ignores the key's current version, as a plain SET does. It is then applied to
     /// `None`, and costs no read.
     pub blind: bool,
+    /// The function from the current version to the next, with the callback for the outcome.
     pub update: Box<dyn Update>,
 }
 

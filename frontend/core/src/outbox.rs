@@ -52,10 +52,13 @@ pub type FlushDone = Box<dyn FnOnce(Result<(), OpError>) + Send>;
 /// The effects for the shell to perform.
 #[derive(Default)]
 pub struct Outbox {
+    /// The requests to send to workers.
     pub sends: Vec<Outgoing>,
+    /// The outcomes of operations, to hand to their callers.
     pub completions: Vec<Completion>,
     /// Calls that ended, for metrics and circuit breakers.
     pub ended: Vec<Ended>,
+    /// The events since the shell last took them, for metrics.
     pub counts: Counts,
     /// Writes that replicas may have missed, for the repair queue and healing.
     pub missed: Vec<(WorkerIx, Missed)>,
@@ -63,9 +66,13 @@ pub struct Outbox {
     pub tombstones: Vec<Key>,
     /// Whether reads wait for a read-index check, which the shell must begin with [`crate::Core::prove`].
     pub read_index_due: bool,
+    /// The large values to move between this frontend and the replicas.
     pub transfers: Vec<Transfer>,
+    /// The large values to write as pages.
     pub packings: Vec<Packing>,
+    /// The bodies to send to replicas that lack them.
     pub lacking: Vec<Lacking>,
+    /// The changes to announce that no command has made.
     pub side_effects: SideEffects,
     /// Keys whose base may be an in-doubt write. The shell must note them before it sends anything.
     pub in_doubt_bases: Vec<Key>,
@@ -108,6 +115,7 @@ impl Outbox {
 /// Changes of keys that no running command has asked for, so that none will announce them.
 #[derive(Default, Debug, PartialEq, Eq)]
 pub struct SideEffects {
+    /// Keys that have been deleted because they had expired.
     pub expired: Vec<Key>,
     /// Keys that may have changed: a version from an earlier term, perhaps that of an uncertain
     /// write, was made to stand, or the put that ends an expired version is uncertain.
@@ -118,9 +126,13 @@ pub struct SideEffects {
 
 /// A request to a worker.
 pub struct Outgoing {
+    /// The worker to call.
     pub worker: WorkerIx,
+    /// The id under which the core expects the answer.
     pub call: CallId,
+    /// The request to send.
     pub request: ReplicaRequest,
+    /// Whether the link may let other requests go first.
     pub priority: Priority,
 }
 
@@ -152,22 +164,34 @@ pub enum Missed {
 /// Counters of the core's events, for metrics. The shell adds them up and clears them.
 #[derive(Default, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Counts {
+    /// Operations that have shared the put of an earlier operation on their key.
     pub combined: u64,
+    /// Outdated copies that a read has had replaced by the chosen version.
     pub repairs_replicated: u64,
+    /// Versions that had to be put again before they could be read.
     pub repairs_rewritten: u64,
+    /// Reads that have asked a further replica because the first answers differed.
     pub hedged_unequal: u64,
+    /// Reads and base reads that have asked a further replica because an answer was late.
     pub hedged_slow: u64,
+    /// Reads and base reads that have asked a further replica because a call failed.
     pub hedged_failed: u64,
+    /// Partitions that were taken over.
     pub takeovers: u64,
+    /// Attempts to take a partition over that have failed.
     pub takeovers_failed: u64,
+    /// Pairs of versions whose vector clocks contradict their ballots.
     pub clock_conflicts: u64,
+    /// Keys that were deleted because they had expired.
     pub expired: u64,
     /// Acknowledged puts that give a key an expiry. Renewals do not count, as far as the owner cache can tell.
     pub expiring: u64,
-    /// The number of reads answered from the owner cache. `unproven` counts the hits whose read-index check failed.
+    /// The number of reads that were answered from the owner cache.
     pub cached: u64,
+    /// The number of hits in the owner cache whose read-index check failed.
     pub unproven: u64,
-    /// The number of reads that were answered under a lease. `lease_missed` counts those for which no lease held.
+    /// The number of reads that were answered under a lease.
     pub lease_held: u64,
+    /// The number of reads for which no lease held.
     pub lease_missed: u64,
 }

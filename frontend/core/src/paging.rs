@@ -13,8 +13,11 @@ use crate::op::{Change, OpError, Update, WriteOp, Written};
 /// A large value that the shell must write as pages, away from the core's lock. It
 /// then calls [`crate::Core::packed`] exactly once.
 pub struct Packing {
+    /// The key that owns the pages.
     pub key: Key,
+    /// The value to write.
     pub open: Arc<Open>,
+    /// The part of the core that goes on once the pages are stored.
     pub waiter: Waiter,
 }
 
@@ -27,8 +30,11 @@ pub enum Waiter {
 /// An update that the core makes for its own purposes, not for a client. `done` is given the content that the
 /// update saw.
 struct Internal<D> {
+    /// What the update does to the key.
     kind: Kind,
+    /// The content to which the update was last applied.
     seen: Content,
+    /// The callback for the outcome.
     done: D,
 }
 

@@ -32,7 +32,9 @@ use crate::{FlushDone, Group, Outbox, Replicas, Tuning, WorkerIx};
 /// void: another owner or a flush may have intervened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Stamp {
+    /// The promise under which this frontend owned the partition.
     pub(super) promise: Promise,
+    /// The partition's generation at that time.
     pub(super) generation: u64,
 }
 
@@ -62,8 +64,11 @@ pub(super) enum Action {
 pub(super) struct Partition {
     /// The partition's replicas. Only [`Self::enter`] may change them.
     pub(super) group: Group,
+    /// Whether this frontend owns the partition, and its attempts to take it over.
     pub(super) ownership: Ownership,
+    /// The partition's flush, if one is under way.
     pub(super) flusher: Flusher,
+    /// The writes that a minority of the replicas may hold.
     pub(super) in_doubt: InDoubtWrites,
     /// The key queues that wait for ownership or for the end of a flush. Each of them is in the phase `Waiting`.
     waiting: BTreeSet<Id>,
@@ -287,7 +292,9 @@ pub(super) struct Partitions {
     /// The served partitions, by index. It is no longer than needed, because the simulation creates thousands of
     /// cores per second.
     table: Vec<Option<Partition>>,
+    /// The stand-in for every partition that this core does not serve.
     unserved: Partition,
+    /// The source of the random part of the pauses between take-overs.
     jitter: Jitter,
 }
 

@@ -25,21 +25,28 @@ use crate::{Group, Missed, Outbox, Priority, Replicas, Tuning, WorkerIx};
 ///
 /// Invariant: the put fails as not applied only while no replica [may hold it](Self::may_be_stored).
 pub(super) struct Put {
+    /// The operations whose outcome is that of this put.
     batch: Batch,
     /// The version that is being put. Its ballot is this frontend's, of the partition's present epoch, and the highest
     /// of the batch.
     row: Row,
+    /// How far the row has got at each replica.
     replicas: SmallVec<(WorkerIx, Delivery), 3>,
+    /// The replicas' answers, as far as they bear on the quorum.
     tracker: QuorumTracker,
     /// Whether some replica may hold the row although it has not acknowledged it.
     touched: bool,
     /// Whether all refusals so far were `Busy`; `None` before the first.
     only_busy: Option<bool>,
+    /// The number of times that the timer for resending has fired, which sets the next delay.
     attempts: u32,
+    /// Whether the timer for resending is running, so that no second one is set.
     timer_set: bool,
+    /// When the row was first sent. The wait for a missing quorum counts from then.
     began: Duration,
     /// The replica whose request was marked as deferred, so that its link may delay it for batching.
     deferred: Option<WorkerIx>,
+    /// Whether the batch is background work, whose first requests yield to those of clients.
     is_upkeep: bool,
 }
 
@@ -58,6 +65,7 @@ enum Delivery {
 
 /// An acknowledged put, as the owner may remember it.
 pub(super) struct Stored {
+    /// The version as the replicas have it.
     pub(super) row: Row,
     /// A quorum of replicas that have stored the row.
     pub(super) holders: Replicas,

@@ -11,9 +11,13 @@ use crate::{Group, Replicas, Tuning, WorkerIx};
 /// A read-only view of one partition and its replicas at the time of an event. Operations decide by it whom to ask,
 /// and when to give up.
 pub(super) struct Reach<'a> {
+    /// The partition of the operation.
     pub(super) partition: &'a Partition,
+    /// The health of all workers, including the partition's replicas.
     pub(super) workers: &'a Workers,
+    /// The time of the event.
     pub(super) clock: &'a Clock,
+    /// The core's timeouts and limits.
     pub(super) tuning: &'a Tuning,
 }
 

@@ -24,8 +24,11 @@ use crate::{Completion, Counts, Group, Outbox, Replicas, Tuning, WorkerIx, earli
 
 /// A read with the time of its arrival and its deadline, on whichever way it is answered.
 pub(super) struct ReadRequest {
+    /// The read, with the callback for its answer.
     pub(super) op: ReadOp,
+    /// When the read arrived.
     pub(super) since: Duration,
+    /// When the read fails, unless its replicas are merely slow.
     pub(super) deadline: Duration,
 }
 
@@ -58,20 +61,26 @@ impl ReadRequest {
 ///
 /// Invariant: `asked` has at most one entry for each replica, and all are of the present `round`.
 pub(super) struct Read {
+    /// The read to answer.
     request: ReadRequest,
     /// Incremented when the read restarts in a new epoch, so that earlier answers are ignored.
     round: u32,
+    /// The replicas that have been asked, with their answers so far.
     asked: SmallVec<Asked, 3>,
+    /// The number of times that the read's timer has fired, which sets the next delay.
     attempts: u32,
     /// The partition's generation, if it was owned when the replicas were asked.
     owned: Option<u64>,
 }
 
 struct Asked {
+    /// The replica that was asked.
     worker: WorkerIx,
+    /// Whether the read gets only the ballot from this replica, and not the row.
     digest: bool,
     /// Whether the replica had answered this owner's prepare before it was asked.
     promised: bool,
+    /// The replica's answer, or the reason why there is none.
     state: Progress,
 }
 
@@ -101,6 +110,7 @@ enum Verdict {
 pub(super) struct Agreed {
     /// The row, or `None` if the key has no version or only one below a flush.
     pub(super) row: Option<Row>,
+    /// The replica whose copy is returned.
     pub(super) source: WorkerIx,
     /// The replicas that need a repair.
     pub(super) stale: Replicas,
@@ -122,6 +132,7 @@ pub(super) struct ReadStep {
     pub(super) asks: SmallVec<(WorkerIx, bool), 3>,
     /// The delay after which the read's timer has to fire.
     pub(super) timer: Option<Duration>,
+    /// How the read has ended, or `None` if it goes on.
     pub(super) outcome: Option<Outcome>,
 }
 
@@ -326,6 +337,7 @@ impl Read {
 /// Invariant: a read leaves as [cacheable](Read::cacheable) only if no put of its key has begun since it asked.
 #[derive(Default)]
 pub(super) struct Reads {
+    /// The reads, by the ids that calls and timers carry.
     reads: Arena<Read>,
     /// The read of each key whose answer may be cached. A put of the key removes the entry.
     cacheable: HashMap<Key, Id>,

@@ -29,9 +29,11 @@ use crate::{Completion, FlushDone, Outbox, Replicas, Tuning, WorkerIx};
 /// answers to that round are still in `reports`.
 #[derive(Default)]
 pub(super) struct ReadIndex {
+    /// The promises that the workers have last reported.
     reports: Reports,
     /// The reads and flushes that wait for the next round to begin.
     waiting: Unproven,
+    /// The rounds that are under way, by the ids that calls and timers carry.
     rounds: Arena<Round>,
     /// The number of the last round, which rotates the workers asked.
     turn: usize,
@@ -40,7 +42,9 @@ pub(super) struct ReadIndex {
 /// Cached reads and flushes of empty partitions whose partitions have not been proven.
 #[derive(Default)]
 pub(super) struct Unproven {
+    /// The reads that have found their answers in the owner cache.
     pub(super) reads: Vec<CachedRead>,
+    /// The flushes that have found their partitions empty.
     pub(super) flushes: Vec<EmptyFlush>,
 }
 
@@ -53,9 +57,13 @@ impl Unproven {
 /// A flush of an empty partition that waits for a read-index check. It has nothing to delete, unless the
 /// owner was deposed.
 pub(super) struct EmptyFlush {
+    /// The partition to flush.
     pub(super) partition: PartitionId,
+    /// The stamp under which the partition was known to be empty.
     pub(super) stamp: Stamp,
+    /// When the flush was requested.
     pub(super) since: Duration,
+    /// The callback for the outcome.
     pub(super) done: FlushDone,
 }
 
@@ -71,10 +79,15 @@ impl EmptyFlush {
 
 /// One round of asking workers for their promises.
 struct Round {
+    /// The reads and flushes that this round has yet to prove.
     unproven: Unproven,
+    /// The workers whose answers to this round are still in the reports.
     answered: Replicas,
+    /// The number of calls that the round has made.
     asked: usize,
+    /// The number of those calls that have been answered or have failed.
     ended: usize,
+    /// How far the round's timer has run.
     lateness: Lateness,
 }
 

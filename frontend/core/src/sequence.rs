@@ -6,7 +6,9 @@ use tercet_common::{Ballot, BodyId, Content, Incarnation, Key, Row, VectorClock}
 ///
 /// Invariant: no number is given twice, whether to a ballot or to a body. The numbers never restart: see [`Ballot`].
 pub(super) struct Sequence {
+    /// This frontend, whose name makes the numbers unique in the cluster.
     me: Incarnation,
+    /// The last number that was given out.
     last: u64,
 }
 

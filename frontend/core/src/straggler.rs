@@ -19,8 +19,11 @@ const LEAD_TO_REPLACE: u32 = 64;
 /// Moore, "MJRTY: A Fast Majority Vote Algorithm", 1991).
 #[derive(Default)]
 pub(super) struct Straggler {
+    /// The worker that counts as the straggler at present.
     worker: WorkerIx,
+    /// The candidate to replace `worker`.
     next: WorkerIx,
+    /// By how many late answers the candidate is ahead of all other workers together.
     lead: u32,
     /// The time before which further reports of late workers are ignored, because they belong to the same
     /// batch.

@@ -32,8 +32,11 @@ pub(super) enum Timer {
 /// Invariant: `now` never goes back, and `calls` is sorted by time.
 #[derive(Default)]
 pub(super) struct Clock {
+    /// The time of the present event.
     now: Duration,
+    /// The timeouts of calls to workers. They are set in the order in which they are due, so they need no heap.
     calls: VecDeque<(Duration, Id)>,
+    /// All other timers, with the earliest on top.
     others: BinaryHeap<Reverse<(Duration, Timer)>>,
 }
 

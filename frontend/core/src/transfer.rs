@@ -29,16 +29,23 @@ use crate::{Group, Outbox, Packing, Waiter, WorkerIx};
 /// The id by which the shell reports the end of a transfer. It names the key queue and its round.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TransferId {
+    /// The key queue that waits for the transfer.
     pub(super) queue: Id,
+    /// The queue's round when the transfer began. The end of a transfer from another round is ignored.
     pub(super) round: u32,
 }
 
 /// A transfer for the shell, which must call [`crate::Core::moved`] exactly once.
 pub struct Transfer {
+    /// The id with which to report the end.
     pub id: TransferId,
+    /// The key under whose hash the pieces lie.
     pub key: Key,
+    /// The name and length of the value's bytes.
     pub body: Body,
+    /// The replicas to which the bytes go, or from which they come.
     pub group: Group,
+    /// The bytes to store, or the request to fetch them.
     pub payload: Payload,
     /// Whether the transaction log needs the transfer, so that it must not end with [`Moved::NoMemory`].
     pub is_essential: bool,
@@ -75,8 +82,11 @@ pub enum Moved {
 
 /// A report that a replica has refused a row because it lacks the row's body, which the shell should send to it.
 pub struct Lacking {
+    /// The replica that has refused the row.
     pub worker: WorkerIx,
+    /// The key of the row.
     pub key: Key,
+    /// The body that the row names.
     pub body: Body,
 }
 
@@ -102,13 +112,16 @@ impl TransferJob {
 ///
 /// Invariant: `row` is applied or put only if the partition still has the `stamp` under which the job began.
 pub(super) struct Moving {
+    /// The operations that wait.
     batch: Batch,
+    /// The version whose bytes are on their way.
     row: Row,
     /// The body that is being transferred, or `None` while the value is being packed into pages.
     body: Option<Body>,
     /// The step after the transfer. If set, the batch is applied to `row` as a base of this origin. Otherwise `row`
     /// is put.
     apply: Option<Origin>,
+    /// The partition's stamp when the job began.
     stamp: Stamp,
 }
 

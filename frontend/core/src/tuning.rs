@@ -24,9 +24,11 @@ pub struct Tuning {
     pub slow_timeout: Duration,
     /// How long operations wait for a replica to come back while less than a quorum is in reach.
     pub quorum_grace: Duration,
+    /// The length of the longest string that a key may get, in bytes.
     pub value_bytes_max: usize,
-    /// The most elements that a collection may have. `collection_bytes_max` limits its size.
+    /// The most elements that a collection may have.
     pub collection_len_max: usize,
+    /// The largest size that a collection may have, in bytes.
     pub collection_bytes_max: usize,
     /// The length of the longest value that is stored in its row, in bytes. Longer values are stored as bodies.
     pub inline_bytes_max: usize,

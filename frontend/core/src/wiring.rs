@@ -48,24 +48,41 @@ use crate::{CallId, CallOutcome, Group, Outbox, Outgoing, Priority, Replicas, Tu
 
 /// The coordinator's state for a subset of the partitions.
 pub struct Core {
+    /// This frontend's present life, which its terms and clocks name.
     pub(crate) me: Incarnation,
+    /// The timeouts and size limits.
     pub(crate) tuning: Tuning,
+    /// The time of the present event, and the timers.
     clock: Clock,
+    /// The times by which keys expire during the present event.
     expiry: ExpiryClock,
+    /// The source of the numbers in ballots and bodies.
     sequence: Sequence,
+    /// The workers' names and health.
     workers: Workers,
+    /// The requests that the workers have not answered yet.
     calls: Calls,
+    /// The replicas and the ownership of each partition that this core serves.
     partitions: Partitions,
+    /// The keys that belong to the transactions at present, with the operations that are parked at them.
     pub(crate) pins: Pins,
+    /// The writes that are waiting or in flight, by key.
     queues: KeyQueues,
+    /// The reads that are under way at the replicas.
     reads: Reads,
+    /// The last chosen versions of keys.
     cache: OwnerCache,
+    /// The decoded forms of recently used collections.
     pub(crate) opened: CollectionCache,
+    /// The Bloom filters that tell which keys do not exist.
     filters: Filters,
+    /// The checks that prove cached answers current.
     read_index: ReadIndex,
     /// The state of read leases, or `None` if they are off. Then no read depends on a clock.
     pub(crate) lease: Option<Lease>,
+    /// The keys that have expired lately, so that each expiry is announced once.
     pub(crate) expired: ExpiredKeys,
+    /// The effects that the shell has yet to perform.
     pub out: Outbox,
 }
 

@@ -13,16 +13,20 @@ use crate::{Group, Replicas, Tuning, WorkerIx};
 ///
 /// Invariant: a worker keeps its index for good. An index that was never given out counts as unavailable.
 pub(super) struct Workers {
+    /// Every worker that the core has heard of, by its index.
     all: Vec<Worker>,
+    /// The worker that is most often late.
     straggler: Straggler,
 }
 
 struct Worker {
+    /// The worker's id, which replies name.
     name: WorkerId,
     /// Whether the worker may be asked: its link is up and its breaker closed.
     is_available: bool,
     /// When the worker last ceased to be available.
     left_at: Option<Duration>,
+    /// The worker's recent replies, keepalives and failures.
     signs: Signs,
 }
 

@@ -11,9 +11,13 @@ use crate::{Completion, FlushDone, Outbox};
 
 /// An operation that waits in a key queue or travels with a put.
 pub(crate) struct Queued {
+    /// The key that the operation reads or writes.
     pub(crate) key: Key,
+    /// The work to do, with the callback for its outcome.
     pub(crate) item: Item,
+    /// When the operation arrived.
     pub(crate) since: Duration,
+    /// When the operation fails, unless its replicas are merely slow.
     pub(crate) deadline: Duration,
     /// Whether the operation's change has been sent in a put, so that the outcome of that put matters to it.
     pub(super) sent: bool,

@@ -29,7 +29,9 @@ impl FilterBudget {
 pub(super) struct OverBudget;
 
 struct Layer {
+    /// The layer's bits. All bits of one key lie in the same block.
     blocks: Vec<Block>,
+    /// The budget that gets the memory of `blocks` back when the layer is dropped.
     budget: FilterBudget,
 }
 
@@ -52,7 +54,9 @@ impl Layer {
 /// A Bloom filter of key hashes. It grows by adding layers, and a lookup checks all of them.
 #[derive(Default)]
 pub(super) struct Bloom {
+    /// The layers, from the oldest on. Keys are added to the last one.
     layers: Vec<Layer>,
+    /// The number of keys in all layers.
     len: usize,
     /// The number of further keys that fit into the last layer.
     spare: usize,

@@ -19,6 +19,7 @@ use crate::{Completion, FlushDone, Group, Missed, Outbox, Replicas, WorkerIx};
 /// what was written since.
 #[derive(Default)]
 pub(crate) struct Flusher {
+    /// The flush that is under way.
     flush: Option<Flush>,
     /// The number of the current flush ballot's round, by which answers to earlier ones are recognized.
     round: u32,
@@ -26,20 +27,27 @@ pub(crate) struct Flusher {
 
 /// A flush of one partition that is under way, with the callers that wait for it.
 struct Flush {
+    /// The callbacks of the requests that this flush answers.
     waiters: Vec<FlushDone>,
     /// The callbacks of flush requests that arrived after the flush ballot was sent. They get a flush of
     /// their own, which also covers the writes made in between.
     late: Vec<FlushDone>,
+    /// When the flush was requested.
     since: Duration,
+    /// When the flush fails, unless its replicas are merely slow.
     deadline: Duration,
+    /// The flush ballot that the replicas have been sent, or `None` while the flush waits for its turn.
     sent: Option<FlushSent>,
     /// Whether some replica may have stored a ballot of this flush.
     touched: bool,
 }
 
 struct FlushSent {
+    /// The ballot below which the partition's rows count as absent.
     ballot: Ballot,
+    /// The vector clock that is stored with the ballot.
     clock: VectorClock,
+    /// The replicas' answers, as far as they bear on the quorum.
     tracker: QuorumTracker,
     /// Replicas that must be sent the same ballot again.
     retry: Replicas,

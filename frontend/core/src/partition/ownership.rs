@@ -34,7 +34,9 @@ const PROMPT_RETAKES_MAX: u32 = 3;
 /// Invariant: the promise in `stage` names this frontend, and its term is not above `seen`. So no term is bid twice.
 #[derive(Default)]
 pub(crate) struct Ownership {
+    /// This frontend, which all of its terms name.
     me: Incarnation,
+    /// The present state in the diagram above.
     stage: Stage,
     /// The versions that the owner has seen: the clock of the highest version that a replica reported at the
     /// take-over, and those of minority versions met since.
@@ -69,7 +71,9 @@ enum Stage {
 
 /// A prepare that has been sent, and waits for a quorum of promises.
 struct Bid {
+    /// The promise that the replicas are asked for.
     promise: Promise,
+    /// The replicas' answers, as far as they bear on the quorum.
     tracker: QuorumTracker,
     /// Whether a replica has refused because of a higher term.
     has_rival: bool,

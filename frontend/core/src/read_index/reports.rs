@@ -22,6 +22,7 @@ pub(crate) struct Reports(Vec<Reported>);
 /// The promises that a worker has reported.
 #[derive(Default)]
 struct Reported {
+    /// The worker's counter of raised promises at its last report. The next request asks only for later ones.
     upto: u64,
     /// The worker's promise for each partition, indexed by partition. A partition without a report has the
     /// zero promise.

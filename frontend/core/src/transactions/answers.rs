@@ -31,6 +31,7 @@ pub(super) struct Seen {
     /// The latest batch of the log that changed a version which the transaction has read. The answer waits
     /// until that batch is durable.
     batch: BatchNumber,
+    /// The partitions of the keys that were read. They can prove the read if the log's partition is slow to.
     partitions: SmallVec<PartitionId, 8>,
 }
 
@@ -50,10 +51,15 @@ impl Seen {
 
 /// The held answer of one transaction.
 pub(super) struct Waiting {
+    /// The receiver of the answer.
     caller: Caller,
+    /// The versions that the answer depends on.
     seen: Seen,
+    /// Whether the transaction has changed a key.
     wrote: bool,
+    /// The keys that the transaction was shown as absent because they had expired.
     expired: Vec<Key>,
+    /// When the answer becomes an error, unless the log's workers are merely slow.
     deadline: Duration,
 }
 
@@ -75,6 +81,7 @@ impl Waiting {
 /// Read-only transactions that wait for the same probe of the log's partition, which proves that this frontend is still
 /// active.
 struct Round {
+    /// The transactions that arrived before the probe began.
     reads: Vec<Waiting>,
     /// The time at which to stop waiting for that probe, and probe the reads' own partitions instead.
     hedge_at: Duration,
@@ -82,7 +89,9 @@ struct Round {
 
 /// A read-only transaction that waits for a probe of each partition that it has read.
 struct Hedged {
+    /// The transaction's answer.
     read: Waiting,
+    /// The number of its partitions whose probes have not succeeded yet.
     missing: usize,
 }
 
@@ -96,11 +105,13 @@ pub(super) type Probe<'a> = &'a mut dyn FnMut(PartitionId, u64);
 pub(super) struct Answers {
     /// How long reads wait for the probe of the log's partition.
     hedge_after: Duration,
+    /// The answers that leave once a batch of the log is durable.
     awaiting_batch: VecDeque<Waiting>,
     /// The read-only transactions that wait for the next round of probes to begin.
     unproven: Vec<Waiting>,
     /// By the number of their probe.
     rounds: BTreeMap<u64, Round>,
+    /// The reads that wait for probes of their own partitions, by their numbers.
     hedged: BTreeMap<u64, Hedged>,
     /// For each probe of another partition than the log's, the numbers of the hedged reads that it helps to prove. A
     /// read that has failed meanwhile is still listed.

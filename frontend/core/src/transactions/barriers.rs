@@ -32,6 +32,7 @@ pub(super) struct Barriers {
     parked: Vec<Key>,
     /// The number of pauses that have been requested and not yet resumed.
     pauses: usize,
+    /// The callers that wait for a pause to take effect: each has a deadline and a callback.
     awaiting_pause: VecDeque<(Duration, FlushDone)>,
     /// The callers that wait for a checkpoint: each has a deadline, the segment before which all steps must
     /// be applied, and a callback.

@@ -44,6 +44,7 @@ const BACKLOG_SEGMENTS_MAX: usize = 3;
 /// trimmed.
 #[derive(Default)]
 struct Segment {
+    /// The segment's number in the log. Each segment has the number after that of the one before.
     number: u64,
     /// The entries of the keys that the segment names. Every entry whose last segment this is appears here.
     keys: Vec<EntryId>,
@@ -58,6 +59,7 @@ struct Segment {
     weight: usize,
     /// When the segment first grew. It is empty until then.
     began_at: Option<Duration>,
+    /// When the segment last grew, or else when it was opened.
     grew_at: Duration,
     /// Whether the segment holds steps that the previous checkpoint could not apply, and has logged again.
     has_carried: bool,
@@ -76,6 +78,7 @@ impl Segment {
 struct Checkpoint {
     /// The segment that the checkpoint applies and trims.
     segment: Segment,
+    /// The step that the checkpoint is at.
     stage: Stage,
     /// The batch that must be durable before the checkpoint's present stage goes on.
     after: BatchNumber,
@@ -83,7 +86,9 @@ struct Checkpoint {
     begun: usize,
     /// The bytes of the window that are in use.
     in_flight: usize,
+    /// The keys whose steps could not be applied, and have yet to be logged again in the open segment.
     failed: Vec<EntryId>,
+    /// When the checkpoint last made progress, by which a stall is noticed.
     progress_at: Duration,
 }
 
@@ -121,6 +126,7 @@ pub(super) struct WindowShare(Option<usize>);
 /// The facts outside [`Checkpoints`] on which its decisions depend.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Conditions {
+    /// The time of the present event.
     pub(super) now: Duration,
     /// Whether somebody waits for a checkpoint.
     pub(super) is_awaited: bool,
@@ -130,6 +136,7 @@ pub(super) struct Conditions {
     pub(super) is_head_stored: bool,
     /// Whether a large transaction is being released. Its steps reach their entries some turns after the log.
     pub(super) is_releasing: bool,
+    /// The position of the log's last durable batch.
     pub(super) durable: Position,
     /// See [`super::tap::Tap::released`].
     pub(super) released: Option<Position>,
@@ -160,9 +167,11 @@ pub(super) enum CheckpointAction {
 /// its last segment. The bytes in flight are the sum of the [`WindowShare`]s of all entries.
 #[derive(Default)]
 pub(super) struct Checkpoints {
+    /// The sizes and times at which a checkpoint is due.
     limits: LogLimits,
     /// The segment that has the log's open batch.
     open: Segment,
+    /// The checkpoint that is under way.
     running: Option<Checkpoint>,
     /// The scheduler's window, in steps. With `None`, checkpoints go as fast as they can.
     window: Option<f64>,

@@ -16,15 +16,21 @@ pub(super) const TICK: Duration = Duration::from_millis(20);
 /// Invariant: [`Self::now`] never goes back, whatever the shell says. The other times may.
 #[derive(Default)]
 pub(super) struct Clock {
+    /// The time of the present event, by which deadlines pass.
     now: Duration,
+    /// When deadlines are next checked, and failed puts repeated.
     next_tick: Duration,
     /// [`crate::Core::overtime`] of the log's partition, as of the last tick.
     overtime: Duration,
+    /// The time by which keys expire. It differs from `time_of_day` only while their expiry is suspended.
     wall: UnixMillis,
+    /// The time for the archive, which goes on while expiry is suspended.
     time_of_day: UnixMillis,
     /// The value of `wall` when an observer without locks last judged expiry.
     observed_at: UnixMillis,
+    /// See [`crate::Tuning::request_timeout`].
     request_timeout: Duration,
+    /// See [`crate::Tuning::replica_timeout`].
     replica_timeout: Duration,
 }
 

@@ -15,7 +15,9 @@ use crate::op::{CommitError, OpError};
 ///
 /// Invariant: every key that is locked or logged lies in the log's partitions. A log that is closing never opens again.
 pub(super) struct Gate {
+    /// The partitions of the log's shard.
     partitions: Partitions,
+    /// Whether the log is being closed.
     is_closing: bool,
 }
 

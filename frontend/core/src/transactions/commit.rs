@@ -32,7 +32,9 @@ const RECORD_BYTES: usize = 256;
 
 /// The next content of a key.
 pub struct KeyChange {
+    /// The key that changes.
     pub key: Key,
+    /// The value or tombstone that the key gets.
     pub content: Content,
     /// The encoded edits that turn the previous version into `content`, if it can be derived that way.
     edits: Option<Vec<u8>>,
@@ -82,6 +84,7 @@ impl KeyChange {
 /// The facts about a transaction on which its commit depends.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Author {
+    /// The transaction that commits.
     pub(super) id: TransactionId,
     /// The time by which it has judged expiry.
     pub(super) wall: Option<UnixMillis>,
@@ -99,12 +102,15 @@ pub(super) struct Author {
 /// The part of a commit that is checked and encoded.
 #[derive(Default)]
 pub(super) struct Prepared {
+    /// The changes that the keys' entries get once the records are in the log.
     pub(super) staged: Vec<Staged>,
     /// The changes for the archive, in the order in which they are first staged.
     pub(super) tapped: Vec<TappedChange>,
+    /// The encoded records, which enter the log together.
     pub(super) records: Vec<u8>,
-    /// The holders and parts that the records name, and the size of their contents in bytes.
+    /// The holders and parts that the records name.
     pub(super) named_rows: Vec<Key>,
+    /// The size of the contents of `named_rows`, in bytes.
     pub(super) weight: usize,
     /// The paged versions whose roots the records name.
     pub(super) roots: Vec<Arc<Row>>,
@@ -116,20 +122,25 @@ pub(super) struct Prepared {
 /// stored, and no put outlives the locks.
 #[derive(Default)]
 pub(super) struct Commit {
+    /// The transaction whose changes these are.
     author: Author,
+    /// The changes that have yet to be checked and encoded.
     rest: VecDeque<KeyChange>,
     /// Whether the commit's only change is put straight to its key, and not logged.
     is_direct: bool,
     /// A guard that is dropped once no later commit can overtake this one. See [`Order::unplaced`].
     _unplaced: Option<Box<dyn Send>>,
+    /// The changes that have been checked and encoded.
     prepared: Prepared,
     /// The number of the changes for the archive that have been staged.
     tapped_staged: usize,
     /// Records that name the parts stored so far.
     parts: Vec<u8>,
+    /// The number of the commit's puts that are under way.
     puts: usize,
-    /// The last put that succeeded, and the first error.
+    /// The result of the last put that succeeded.
     written: Option<Written>,
+    /// The first error. No further change is prepared after it.
     error: Option<CommitError>,
 }
 
@@ -196,10 +207,15 @@ impl Commit {
 ///
 /// Invariant: no two parts of this frontend have the same name.
 pub(super) struct Stager {
+    /// This frontend, which the names of its parts contain.
     me: Incarnation,
+    /// The names of the shard's hidden keys.
     names: Names,
+    /// The sizes that decide the form of a change.
     limits: LogLimits,
+    /// The means to start puts.
     operations: Operations,
+    /// The number in the name of the latest part.
     last_part: u64,
     /// Whether a large value gets a [`Holder`]. Otherwise it goes into a part.
     has_holders: bool,

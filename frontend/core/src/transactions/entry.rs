@@ -21,15 +21,23 @@ use crate::op::{CommitError, Need, Written};
 /// Invariant: at most one operation loads the key or applies its steps at a time. A key with steps of this frontend
 /// is loaded, and a recovered one is neither loaded nor locked.
 pub(super) struct Entry {
+    /// The pinned key.
     pub(super) key: Key,
+    /// The key's partition, which is kept so that the key need not be hashed again.
     pub(super) partition: PartitionId,
+    /// The transactions that hold the key's lock or wait for it.
     pub(super) queue: LockQueue,
+    /// The key's part of the log.
     pub(super) steps: Steps,
+    /// The key's place in the order of listings, while the log names it.
     pub(super) scan_id: ScanId,
+    /// The key's part of the running checkpoint's window.
     pub(super) share: WindowShare,
+    /// The key's latest version, as far as it is known.
     version: Version,
     /// Whether a load of the key, or an operation that applies its steps, is under way.
     is_working: bool,
+    /// How the last operation for the key has failed, until the next attempt is allowed or succeeds.
     failure: Option<Failure>,
     /// When the key was pinned or granted, or an operation for it last succeeded.
     progress_at: Duration,

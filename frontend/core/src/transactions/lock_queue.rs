@@ -23,6 +23,7 @@ pub(super) enum Rank {
 /// Invariant: only the first transaction can hold the lock, so an empty queue has no holder.
 #[derive(Default)]
 pub(super) struct LockQueue {
+    /// The transactions, in the order in which they get the lock.
     queue: VecDeque<(Rank, TransactionId)>,
     /// Whether the first transaction has counted the key as ready.
     is_granted: bool,

@@ -30,16 +30,23 @@ pub(super) type LockedKeys = SmallVec<EntryId, 4>;
 
 /// A transaction that has not released its locks yet.
 pub(super) struct Transaction {
+    /// The keys in whose queues the transaction stands.
     keys: LockedKeys,
     /// See [`Lock::optional`]. Empty once it has begun to run.
     optional: Option<Vec<Key>>,
+    /// What the transaction needs to know of its keys.
     need: Need,
     /// The size of the values that were read from the workers for it, in bytes.
     loaded_bytes: usize,
+    /// The time by which the transaction judges expiry, and the keys that this has affected.
     view: ExpiryView,
+    /// The versions that the transaction has read, for which its answer has to wait.
     seen: Seen,
+    /// When the present wait fails. It begins again whenever the transaction gets the keys that it has asked for.
     deadline: Duration,
+    /// The transaction's state in the diagram of [`Locks`].
     phase: Phase,
+    /// The receiver of the transaction's next answer.
     caller: Caller,
 }
 
@@ -64,8 +71,11 @@ impl Transaction {
 
 /// The remains of a transaction that has ended. Its keys have yet to be released, and its caller to be answered.
 pub(super) struct Ended {
+    /// The keys to release.
     pub(super) keys: LockedKeys,
+    /// The receiver of the answer.
     pub(super) caller: Caller,
+    /// The versions that the transaction has read, for which its answer has to wait.
     pub(super) seen: Seen,
     /// The keys that it was shown as absent because they had expired.
     pub(super) expired: Vec<Key>,
@@ -109,11 +119,13 @@ pub(super) enum RunAction {
 /// counts as missing while it is locking.
 #[derive(Default)]
 pub(super) struct Locks {
+    /// The transactions that have not released their locks yet.
     open: HashMap<TransactionId, Transaction>,
     /// Large transactions that go on with their next slice of keys in the next turn.
     sliced: Vec<TransactionId>,
     /// The number of operations on one key that have become transactions.
     singles: u64,
+    /// See [`super::LogLimits::slice_keys`].
     slice_keys: usize,
     /// See [`crate::Tuning::quorum_grace`].
     quorum_grace: Duration,

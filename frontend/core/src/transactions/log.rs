@@ -43,14 +43,17 @@ const LINGER: Duration = Duration::from_micros(300);
 /// The first closed batch is not stored yet. No batch is appended before the head that seals the log is stored.
 #[derive(Default)]
 pub(super) struct Log {
+    /// The names of the hidden keys that store the head and the batches.
     names: Names,
     /// See [`super::LogLimits::batch_max`].
     batch_max: usize,
     /// Whether a quorum has stored the head that names this frontend's tenure.
     is_stored: bool,
+    /// The latest head. A quorum has it only once `head_put` says so.
     head: Head,
     /// See [`crate::earlier::steps_in_head`].
     head_steps: Vec<u8>,
+    /// How far the put of the latest head has got.
     head_put: Put,
     /// When the open batch got its first records, and the encoded records. `None` while no transaction waits for it.
     open: Option<(Duration, Vec<u8>)>,
@@ -58,21 +61,28 @@ pub(super) struct Log {
     slot: Slot,
     /// See [`super::Transactions::take_log_wait`]. No decision depends on it.
     longest_wait: Option<Duration>,
+    /// The batches after `durable` that take no more records, in the order of their numbers.
     closed: VecDeque<Batch>,
+    /// When the latest batch was closed. While that is in flight, the next one gathers for [`BATCH_INTERVAL`].
     closed_at: Duration,
-    /// The time at which the last batch became durable. From then on, the next batch lingers briefly for
-    /// `expected` transactions.
+    /// When the last batch became durable. From then on, the next batch waits for up to [`LINGER`].
     durable_at: Duration,
+    /// The number of transactions at which the open batch stops waiting: most of those that were last answered.
     expected: usize,
+    /// The last batch that is on a quorum together with all before it.
     durable: BatchNumber,
+    /// Whether the latest put of a batch or of the head has failed. The log takes no commit meanwhile.
     has_failed: bool,
     /// The result of the log's latest successful put.
     written: Written,
 }
 
 struct Batch {
+    /// The batch's place in the log.
     slot: Slot,
+    /// The encoded batch, which is kept in case its put has to be repeated.
     bytes: Bytes,
+    /// How far the batch's put has got.
     put: Put,
     /// When the batch got its first records, if it has any.
     opened_at: Option<Duration>,

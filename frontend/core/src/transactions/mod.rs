@@ -208,13 +208,16 @@ pub struct Order {
 
 /// A request for locks.
 pub struct Lock {
+    /// The transaction that asks, which may hold other locks already.
     pub id: TransactionId,
     /// Without duplicates, and without keys that the transaction holds already.
     pub keys: Vec<Key>,
     /// Set for a squashed pipeline. Once it has `keys`, it also gets these, up to the first that is not free
     /// and in memory. Its commit never waits with its locks held: it enters the log, or is refused at once.
     pub optional: Option<Vec<Key>>,
+    /// What the transaction needs to know of these keys.
     pub need: Need,
+    /// The callback for the keys' versions.
     pub granted: Granted,
 }
 
@@ -234,12 +237,13 @@ pub struct LogLimits {
     /// in parts.
     #[default(128 * 1024)]
     pub batch_max: usize,
-    /// A checkpoint is due when the open segment has this weight or this age, or when nothing has
-    /// been committed for `quiet`.
+    /// A checkpoint is due when the open segment has this weight.
     #[default(16 * 1024 * 1024)]
     pub segment_max: usize,
+    /// A checkpoint is also due when the open segment has this age.
     #[default(Duration::from_secs(2))]
     pub segment_age_max: Duration,
+    /// A checkpoint is also due when nothing has been committed for this long.
     #[default(Duration::from_millis(100))]
     pub quiet: Duration,
     /// The number of keys that a large transaction or a checkpoint handles in one turn.
@@ -258,19 +262,33 @@ pub struct Transactions {
     slice_keys: usize,
     /// Whether the cores use leases, as of the last tick. If not, reads need not lock the log's core.
     uses_leases: bool,
+    /// The time of the present event, and the timeouts.
     clock: Clock,
+    /// The means to start reads and puts in the cores.
     operations: Operations,
+    /// The rule for which keys may enter the log.
     gate: Gate,
+    /// The transactions that wait for admission, and the callers that wait for transactions.
     barriers: Barriers,
+    /// The open transactions.
     locks: Locks,
+    /// The keys that are locked or logged.
     entries: WorkingSet,
+    /// The encoder of commits.
     stager: Stager,
+    /// The large transactions that are still giving up their locks.
     releases: Releases,
+    /// The end of the log to which commits are appended.
     log: Log,
+    /// The answers that may not leave yet.
     answers: Answers,
+    /// The log's segments, and the checkpoint that trims them.
     checkpoints: Checkpoints,
+    /// The changes that the spool has yet to take.
     tap: Tap,
+    /// The reading of the previous frontend's log.
     recovery: Recovery,
+    /// The listings of logged keys that are under way.
     walks: Walks,
 }
 

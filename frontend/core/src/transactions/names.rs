@@ -19,6 +19,7 @@ fn key(database: Database, name: String) -> Key {
 /// first of several have different names.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, smart_default::SmartDefault)]
 pub struct Names {
+    /// The partitions of the shard.
     #[default(Partitions::ALL)]
     pub partitions: Partitions,
 }

@@ -17,7 +17,9 @@ use crate::{Packing, Waiter};
 
 /// The result of a read or put that the transactions have started in a core, together with its purpose.
 pub struct OperationResult {
+    /// Why the operation was started.
     pub(super) purpose: Purpose,
+    /// The version that the operation wrote or confirmed, or its error.
     pub(super) result: Result<Box<Written>, CommitError>,
     /// The version that a read found.
     pub(super) row: Option<Arc<Row>>,
@@ -71,13 +73,17 @@ pub(super) enum Write {
 }
 
 struct Operation {
+    /// What the operation does to its key.
     write: Write,
     /// The version that a read has found, and whether it had expired.
     seen: Option<(Row, bool)>,
     /// Whether the base was not the expected one, so that nothing was written.
     is_refused: bool,
+    /// Whether the operation yields to those of clients.
     is_upkeep: bool,
+    /// Why the operation was started. It comes back with the result.
     purpose: Purpose,
+    /// The receiver of the result.
     inbox: Inbox,
 }
 
@@ -179,6 +185,7 @@ impl Update for Operation {
 /// Invariant: each operation that reaches a core ends in one [`Event::Ended`] with its purpose, and none is parked at a
 /// pinned key, where it would wait for the transactions that wait for it.
 pub(super) struct Operations {
+    /// The receiver of all results.
     inbox: Inbox,
 }
 

@@ -20,9 +20,13 @@ type Rows = Vec<Option<Arc<Row>>>;
 
 /// Decides which versions a read may be shown without locks. It changes neither the entries nor the locks.
 pub(super) struct UnlockedRead<'a> {
+    /// The keys that are locked or logged.
     pub(super) entries: &'a WorkingSet,
+    /// The open transactions, which may hold those keys.
     pub(super) locks: &'a Locks,
+    /// What the read needs to know of its keys.
     pub(super) need: Need,
+    /// The time by which the read judges expiry.
     pub(super) wall: UnixMillis,
 }
 

@@ -35,7 +35,9 @@ pub struct Position {
 /// it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Slot {
+    /// The number of the segment.
     pub segment: u64,
+    /// The number of batches before this one in its segment.
     pub index: u64,
 }
 
@@ -51,7 +53,9 @@ impl Slot {
 /// The head of the transaction log, a hidden key that says which batches belong to the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Head {
+    /// The number of the tenure that has put this head. Each recovery raises it.
     pub tenure: u64,
+    /// The segment at which a recovery begins. Earlier ones are trimmed.
     pub first_segment: u64,
     /// The slot at which the batches of the head's own `tenure` begin. Earlier batches are sealed, and from
     /// here on only those of that tenure count.
@@ -82,9 +86,13 @@ pub enum Record {
 /// for a batch.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Stored {
+    /// The records, in the order in which they were appended.
     pub records: Vec<Record>,
+    /// The tenure that has written the batch, and the batch's number there.
     pub position: Position,
+    /// The segment for which the batch was written. Its slot may still hold a batch of a trimmed one.
     pub segment: u64,
+    /// Whether the next batch begins a new segment.
     pub ends_segment: bool,
     /// When the batch was closed, if its frontend had an archive.
     pub time: UnixMillis,
@@ -95,6 +103,7 @@ pub struct Stored {
 pub(super) struct ExitMarker {
     /// The position up to which the key's steps are known to be applied.
     pub(super) applied: Option<Position>,
+    /// The steps that are applied if the key has a certain ballot.
     pub(super) applying: Option<crate::earlier::AnnouncedExit>,
 }
 

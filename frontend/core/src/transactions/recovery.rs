@@ -24,10 +24,13 @@ const READS_MAX: u64 = 1_024;
 /// Invariant: a round of reads begins only when the last one has ended, and the log is handed out at most once.
 #[derive(Default)]
 pub(super) struct Recovery {
+    /// The names of the hidden keys that store the log.
     names: Names,
     /// The keys of the log that have been read.
     read: HashMap<Key, Result<Option<Stored>, Damaged>>,
+    /// The number of reads of the present round that have not ended.
     reading: usize,
+    /// Whether a read of the present round has failed. The next round then waits for a tick.
     has_failed: bool,
     /// Whether recovery has finished reading the log. It then waits for the put of the head, or for ever if the log is
     /// damaged.

@@ -12,17 +12,24 @@ use super::working_set::{EntryId, WorkingSet};
 
 /// A change that is checked and encoded.
 pub(super) struct Staged {
+    /// The entry of the key that changes.
     pub(super) entry: EntryId,
+    /// The key's next version.
     pub(super) row: Arc<Row>,
+    /// The change as the log has it.
     pub(super) redo: Redo,
 }
 
 /// The locks of a transaction that has ended, and its changes, which were logged at `position`.
 #[derive(Default)]
 pub(super) struct Release {
+    /// The transaction that has ended.
     pub(super) id: TransactionId,
+    /// The keys that have yet to be released.
     pub(super) keys: LockedKeys,
+    /// The changes that have yet to reach their entries.
     pub(super) staged: Vec<Staged>,
+    /// The position of the batch that has the changes.
     pub(super) position: Position,
 }
 
@@ -30,7 +37,9 @@ pub(super) struct Release {
 ///
 /// Invariant: a transaction gives up no lock until all its changes have reached their entries.
 pub(super) struct Releases {
+    /// The releases that go on in the next turn.
     unfinished: Vec<Release>,
+    /// See [`super::LogLimits::slice_keys`].
     slice_keys: usize,
 }
 

@@ -25,6 +25,7 @@ pub(super) struct ScanId(Option<RowId>);
 
 /// One key of a [`ScanOrder`].
 pub(super) struct Indexed {
+    /// The key's entry in the working set.
     pub(super) entry: EntryId,
     /// The first bytes of the key, padded with zeros. A search for a rare prefix rejects most keys by these,
     /// which spares it the CPU cache misses of a visit to their entries.

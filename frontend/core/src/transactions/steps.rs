@@ -20,6 +20,7 @@ use crate::rare::Branch;
 
 /// One logged change of a key, or several merged ones, that the key's replicas may still lack.
 pub(super) struct LoggedStep {
+    /// The change as the log has it.
     pub(super) redo: Redo,
     /// The open version that the step has produced. It is put in place of the steps, so that later versions
     /// share its pages. A recovered step has one only if it logged a root.
@@ -45,6 +46,7 @@ pub(super) enum Work {
 /// that names the key. They are either all recovered, or all of this frontend.
 #[derive(Default)]
 pub(super) struct Steps {
+    /// The changes that the key's replicas may lack, from the oldest on.
     steps: Vec<LoggedStep>,
     /// The last segment that names the key. Until that one is trimmed, the key stays pinned and every write to it
     /// goes through the log.

@@ -30,15 +30,18 @@ pub fn covers(key: &Key) -> bool {
 
 /// The changes of one batch, in the order of their commits.
 pub struct Tapped {
+    /// The position of the batch.
     pub position: Position,
     /// After each of its commands arrived, and before any was answered.
     pub time: UnixMillis,
+    /// The changes that the spool's readers get.
     pub changes: Vec<TappedChange>,
 }
 
 /// The change of one key, in the form that the spool's readers get.
 #[derive(Clone, Debug)]
 pub struct TappedChange {
+    /// The key that has changed.
     pub key: Key,
     /// Only a recovered batch has [`Redo::Apart`], which the shell must read.
     pub redo: Redo,
@@ -105,6 +108,7 @@ pub struct Taken {
 pub(super) struct Tap {
     /// Present while the spool has readers: the archive, or second sites.
     buffer: Option<Buffer>,
+    /// Whether the tap is to be open. It opens or closes only as the log's head allows.
     is_wanted: bool,
     /// Whether the recovery closes the tap unless the predecessor had one.
     is_inherited: bool,
@@ -121,6 +125,7 @@ struct Buffer {
     open_horizon: Option<UnixMillis>,
     /// The closed batches that have changes, each with its `open_horizon`.
     closed: VecDeque<(Tapped, Option<UnixMillis>)>,
+    /// The position up to which the spool has the changes, so that the log may be trimmed.
     released: Position,
 }
 

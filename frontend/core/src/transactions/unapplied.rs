@@ -35,6 +35,7 @@ pub enum Changes {
 /// A request for logged keys.
 #[derive(Clone, Debug)]
 pub struct Selection {
+    /// The kinds of logged keys that are wanted.
     pub changes: Changes,
     /// The stored databases whose keys are wanted.
     pub databases: Databases,
@@ -68,8 +69,11 @@ pub type UnappliedDone = Box<dyn FnOnce(Result<Unapplied, OpError>) + Send>;
 /// A key and its state after its latest logged change.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LoggedKey {
+    /// The key's place in the order of listings.
     pub id: RowId,
+    /// The key that the log names.
     pub key: Key,
+    /// What the log's latest change has made of the key.
     pub state: KeyState,
     /// The state comes from a predecessor's steps, and is wrong if an exit marker has declared them void.
     pub may_be_void: bool,
@@ -126,13 +130,17 @@ impl KeyState {
 
 /// A walk over the logged keys that answers one [`Selection`]. A long one takes several turns.
 struct Walk {
+    /// The request that the walk answers.
     selection: Selection,
     /// The last batch that was durable when the walk was asked for.
     durable: BatchNumber,
     /// Where the walk goes on.
     at: KeyPosition,
+    /// The keys that were selected so far.
     found: Unapplied,
+    /// The changes that the walk has met, which must be durable before it is answered.
     seen: Seen,
+    /// The callback for the answer.
     done: UnappliedDone,
 }
 

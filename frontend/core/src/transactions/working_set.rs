@@ -25,6 +25,7 @@ const INDEX_PARTS: usize = 32;
 ///
 /// Invariant: a key has at most one entry, and is pinned in its core for as long as it has one.
 pub(super) struct WorkingSet {
+    /// The entries, by their ids.
     entries: Arena<Box<Entry>>,
     /// Maps the key of each entry, and no other key, to the entry's id. A key's hash selects one of the maps.
     index: [HashMap<Key, EntryId>; INDEX_PARTS],
