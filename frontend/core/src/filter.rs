@@ -265,7 +265,8 @@ impl Filters {
         self.calls += sources.len();
         filter.used_at = now;
         if filter.build.is_none() {
-            (filter.credit, filter.skipped) = (0, 0);
+            filter.credit = 0;
+            filter.skipped = 0;
         }
         let begin = || Build { bloom: Bloom::default(), covered: FIRST_HASH, stretch: None };
         let (build, round) = (filter.build.get_or_insert_with(begin), self.round);
@@ -297,7 +298,8 @@ impl Filters {
                 || mutants::on(Mutant::FilterOverMinorityFlush)
         };
         let Some(digest) = digest_of(answer).filter(agrees) else {
-            (filter.failures, filter.paused_until) = (filter.failures + 1, now + RETRY_AFTER);
+            filter.failures += 1;
+            filter.paused_until = now + RETRY_AFTER;
             return;
         };
         stretch.digests.push(digest);

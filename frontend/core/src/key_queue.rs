@@ -131,7 +131,8 @@ impl KeyQueue {
     /// Begins a new round in this phase, and returns its number.
     pub(super) fn enter(&mut self, phase: Phase) -> u32 {
         assert!(!self.is_busy(), "a key has one batch under way at a time");
-        (self.phase, self.round) = (phase, self.round + 1);
+        self.phase = phase;
+        self.round += 1;
         self.round
     }
 

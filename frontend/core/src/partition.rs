@@ -19,7 +19,7 @@ use tercet_common::{
 };
 
 use self::flush::Flusher;
-use self::ownership::{Jitter, Ownership, Verdict};
+use self::ownership::{Jitter, Ownership, TakeOverEnd};
 use crate::arena::Id;
 use crate::calls::Answer;
 use crate::in_doubt::InDoubtWrites;
@@ -182,9 +182,9 @@ impl Partition {
         out: &mut Outbox,
     ) -> Option<Action> {
         let verdict = self.ownership.answered(round, worker, answer)?;
-        out.counts.takeovers_failed += u64::from(!matches!(verdict, Verdict::Won { .. }));
+        out.counts.takeovers_failed += u64::from(!matches!(verdict, TakeOverEnd::Won { .. }));
         match verdict {
-            Verdict::Won { is_blank, had_rival } => {
+            TakeOverEnd::Won { is_blank, had_rival } => {
                 self.generation += 1;
                 if is_blank {
                     self.in_doubt.found_blank(self.group.epoch);
@@ -193,13 +193,13 @@ impl Partition {
                 out.counts.takeovers += 1;
                 Some(Action::Owned { is_blank })
             }
-            Verdict::TermUnknown => self.take_over(workers),
+            TakeOverEnd::TermUnknown => self.take_over(workers),
             // Another frontend is using the partition and this one is not, so leave it there.
-            Verdict::Outbid if !self.is_wanted() => {
+            TakeOverEnd::Outbid if !self.is_wanted() => {
                 self.ownership.reset_backoff();
                 None
             }
-            Verdict::Outbid | Verdict::Unanswered => Some(Action::Pause),
+            TakeOverEnd::Outbid | TakeOverEnd::Unanswered => Some(Action::Pause),
         }
     }
 
@@ -207,7 +207,9 @@ impl Partition {
     /// whether the partition was owned or being taken over.
     pub(super) fn enter(&mut self, group: Group) -> bool {
         assert!(group.epoch > self.group.epoch, "epochs only rise");
-        (self.group, self.generation, self.held_until) = (group, self.generation + 1, None);
+        self.group = group;
+        self.generation += 1;
+        self.held_until = None;
         self.ownership.void() || self.flusher.is_flushing()
     }
 

@@ -93,7 +93,7 @@ enum Progress {
 
 /// The conclusion that a read can draw from the replicas' answers so far.
 #[expect(clippy::large_enum_variant, reason = "lives for one call")]
-enum Verdict {
+enum Conclusion {
     Agreed(Agreed),
     /// A majority holds this version, but only its digest has come so far.
     NeedRow {
@@ -232,14 +232,14 @@ impl Read {
             }
         }
         match self.verdict(reach.group()) {
-            Verdict::Agreed(agreed) => step.outcome = Some(Outcome::Agreed(agreed)),
+            Conclusion::Agreed(agreed) => step.outcome = Some(Outcome::Agreed(agreed)),
             // The one that was asked for the row is stale or silent.
-            Verdict::NeedRow { holder } => {
+            Conclusion::NeedRow { holder } => {
                 if !self.ask(holder, false, reach, &mut step) {
                     self.ask_next(true, reach, &mut step);
                 }
             }
-            Verdict::Unequal => {
+            Conclusion::Unequal => {
                 counts.hedged_unequal += 1;
                 // If this core's own write is under way, its outcome decides. Else the third replica may.
                 let is_written = is_written(&self.request.op.key);
@@ -248,7 +248,7 @@ impl Read {
                 }
                 step.outcome = (is_written || !self.awaits_more()).then_some(Outcome::Confirm);
             }
-            Verdict::Open => {}
+            Conclusion::Open => {}
         }
         step
     }
@@ -256,7 +256,7 @@ impl Read {
     /// Returns the highest version and the replicas that lack it, if it is not chosen. To repair them with it is the
     /// deliberate bug of the mutant `repair-without-promise`.
     pub(super) fn unchosen_repair(&self, group: &Group) -> Option<(Row, Replicas)> {
-        if !mutants::on(Mutant::RepairWithoutPromise) || !matches!(self.verdict(group), Verdict::Unequal) {
+        if !mutants::on(Mutant::RepairWithoutPromise) || !matches!(self.verdict(group), Conclusion::Unequal) {
             return None;
         }
         let row = self.answers().filter_map(|(_, held)| held.row.as_ref()).max_by_key(|row| row.ballot)?;
@@ -280,7 +280,7 @@ impl Read {
             return Outcome::Unavailable.into();
         } else if self.attempts == 1 {
             counts.hedged_slow += 1;
-        } else if matches!(self.verdict(reach.group()), Verdict::Unequal) {
+        } else if matches!(self.verdict(reach.group()), Conclusion::Unequal) {
             // The replica that could decide is slow, and the others suffice for a put.
             return Outcome::Confirm.into();
         }
@@ -301,34 +301,35 @@ impl Read {
         group.is_quorum(|w| holders.contains(&w)).then_some((generation, holders))
     }
 
-    fn verdict(&self, group: &Group) -> Verdict {
+    fn verdict(&self, group: &Group) -> Conclusion {
         let has_answered = |w: WorkerIx| self.answers().any(|(a, _)| a.worker == w);
         let enough = match self.request.op.level {
             ReadLevel::Quorum => group.is_quorum(has_answered),
             ReadLevel::All => group.everyone().into_iter().all(has_answered),
         };
         let Some(highest) = self.answers().map(|(_, held)| held.ballot).max().filter(|_| enough) else {
-            return Verdict::Open;
+            return Conclusion::Open;
         };
         let holders = || self.answers().filter(|(_, held)| held.ballot == highest);
         if !mutants::on(Mutant::GetUnrewritten) && !group.is_quorum(|w| holders().any(|(a, _)| a.worker == w))
         {
-            return Verdict::Unequal;
+            return Conclusion::Unequal;
         }
         // The answer needs the row, unless there is nothing to fetch because nobody ever wrote the key.
         let whole = holders().find(|(a, held)| !a.digest || held.ballot == Ballot::ZERO);
-        let need_row = holders().find(|(a, _)| a.digest).map(|(a, _)| Verdict::NeedRow { holder: a.worker });
+        let need_row =
+            holders().find(|(a, _)| a.digest).map(|(a, _)| Conclusion::NeedRow { holder: a.worker });
         let Some((source, ReplicaVersion { row, .. })) = whole else {
-            return need_row.unwrap_or(Verdict::Open);
+            return need_row.unwrap_or(Conclusion::Open);
         };
         if let Some(row) = row.as_ref().filter(|row| earlier::needs_second_copy(row)) {
             if let Some(need_row) = need_row {
                 return need_row;
             } else if holders().any(|(_, held)| held.row.as_ref().map(Row::sum) != Some(row.sum())) {
-                return Verdict::Unequal;
+                return Conclusion::Unequal;
             }
         }
-        Verdict::Agreed(Agreed { row: row.clone(), source: source.worker, stale: self.below(highest) })
+        Conclusion::Agreed(Agreed { row: row.clone(), source: source.worker, stale: self.below(highest) })
     }
 }
 

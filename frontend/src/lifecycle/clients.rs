@@ -1,5 +1,5 @@
 //! Decides where a frontend's clients are routed while shards come and go, and when their connections are closed. The
-//! module is pure: [`Clients::next`] takes the current [`Facts`] and the time, and returns a [`Verdict`] that the
+//! module is pure: [`Clients::next`] takes the current [`Facts`] and the time, and returns a [`ClientPlan`] that the
 //! driver applies.
 
 use std::time::Duration;
@@ -53,7 +53,7 @@ pub(super) struct Facts {
 
 /// The decision on what to do with a frontend's clients.
 #[derive(PartialEq, Eq, Debug)]
-pub(super) struct Verdict {
+pub(super) struct ClientPlan {
     pub(super) way: Way,
     /// Whether to close the listeners, and each connection once its commands are answered.
     pub(super) closes: bool,
@@ -99,7 +99,7 @@ impl Clients {
 
     /// Decides the clients' route, and whether their connections are closed. Call it whenever the facts have changed,
     /// and several times a second.
-    pub(super) fn next(&mut self, it: Facts, now: Duration) -> Verdict {
+    pub(super) fn next(&mut self, it: Facts, now: Duration) -> ClientPlan {
         if now - std::mem::replace(&mut self.looked_at, now) >= SILENCE {
             self.caught_up_at = now + CATCH_UP;
         }
@@ -129,6 +129,6 @@ impl Clients {
             Way::Relay | Way::Wait => false,
         };
         let is_cut_off = self.alone.lasts(is_alone, ALONE_TIMEOUT, now) && self.knows_another;
-        Verdict { way: self.way, closes, is_cut_off, is_catching_up: now < self.caught_up_at }
+        ClientPlan { way: self.way, closes, is_cut_off, is_catching_up: now < self.caught_up_at }
     }
 }

@@ -118,7 +118,7 @@ pub(crate) struct Shared {
     placement: Mutex<Option<Placement>>,
     heard: mpsc::Sender<Report>,
     /// Whether this frontend is isolated, so that it refuses clients and closes their connections. See
-    /// [`clients::Verdict::is_cut_off`].
+    /// [`clients::ClientPlan::is_cut_off`].
     is_cut_off: watch::Sender<bool>,
     /// Cancelled when the listeners are to close: the process is stopping, and has handed over if it could.
     closing: CancellationToken,

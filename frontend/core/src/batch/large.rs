@@ -80,7 +80,8 @@ impl Batch {
         }
         if let Some(open) = row.content.open().cloned() {
             if let Some(root) = row.content.as_root(&row.key) {
-                (row.content, self.open) = (root, Some(open));
+                row.content = root;
+                self.open = Some(open);
             } else if open.is_paged() {
                 return Some(TransferJob::Pack(open));
             } else {

@@ -97,7 +97,8 @@ impl Bloom {
             let layer = self.layers.last_mut().ok_or(OverBudget)?;
             let (block, bits) = layer.place(hash);
             layer.blocks[block].iter_mut().zip(bits).for_each(|(word, bit)| *word |= bit);
-            (self.len, self.spare) = (self.len + 1, self.spare - 1);
+            self.len += 1;
+            self.spare -= 1;
         }
         Ok(())
     }

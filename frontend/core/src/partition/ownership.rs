@@ -85,7 +85,7 @@ struct Bid {
 
 /// How a take-over has ended.
 #[derive(PartialEq, Debug)]
-pub(super) enum Verdict {
+pub(super) enum TakeOverEnd {
     /// The partition is owned. `had_rival` says whether another frontend may have owned it since the last time.
     Won {
         is_blank: bool,
@@ -197,7 +197,7 @@ impl Ownership {
     }
 
     /// Counts a replica's answer to a prepare, and returns the verdict if that ends the take-over.
-    pub(super) fn answered(&mut self, round: u32, worker: WorkerIx, answer: Answer) -> Option<Verdict> {
+    pub(super) fn answered(&mut self, round: u32, worker: WorkerIx, answer: Answer) -> Option<TakeOverEnd> {
         let (shown, report) = match answer {
             Answer::Reply(ReplicaReply::Refused(Refusal::Promise { promised })) => (Some(promised), None),
             // A replica that was repaired may hold what a quorum has chosen in a term that it never
@@ -228,17 +228,20 @@ impl Ownership {
         }
         let Bid { promise, is_blank, has_rival, .. } = *bid;
         if bid.tracker.reached() {
-            (self.stage, self.attempts, self.owned_in) = (Stage::Owned(promise), 0, promise.term);
-            return Some(Verdict::Won { is_blank, had_rival: std::mem::take(&mut self.had_rival) });
+            self.stage = Stage::Owned(promise);
+            self.attempts = 0;
+            self.owned_in = promise.term;
+            return Some(TakeOverEnd::Won { is_blank, had_rival: std::mem::take(&mut self.had_rival) });
         }
         if !bid.tracker.unreachable() {
             return None;
         }
-        (self.stage, self.attempts) = (Stage::Unowned, self.attempts + 1);
+        self.stage = Stage::Unowned;
+        self.attempts += 1;
         Some(match has_rival {
-            true if self.attempts == 1 => Verdict::TermUnknown,
-            true => Verdict::Outbid,
-            false => Verdict::Unanswered,
+            true if self.attempts == 1 => TakeOverEnd::TermUnknown,
+            true => TakeOverEnd::Outbid,
+            false => TakeOverEnd::Unanswered,
         })
     }
 
@@ -263,7 +266,8 @@ impl Ownership {
     /// Abandons the attempts to get a partition that is neither owned nor being prepared.
     pub(super) fn reset_backoff(&mut self) {
         if let Stage::Unowned = self.stage {
-            (self.attempts, self.paused_until) = (0, None);
+            self.attempts = 0;
+            self.paused_until = None;
         }
     }
 
@@ -297,7 +301,7 @@ mod tests {
     use crate::tests::parts::{ME, TUNING, group, ms, prepared, refused, rival, workers};
 
     /// Bids, gives the same answer from two replicas, and returns the bid's term and its verdict.
-    fn bid(ownership: &mut Ownership, answer: impl Fn() -> Answer) -> (u64, Verdict) {
+    fn bid(ownership: &mut Ownership, answer: impl Fn() -> Answer) -> (u64, TakeOverEnd) {
         let Some(Action::Prepare { promise, round }) = ownership.bid(&group(), &workers()) else { panic!() };
         assert_eq!(ownership.answered(round, 0, answer()), None);
         assert_eq!(ownership.answered(round - 1, 1, answer()), None, "an earlier round does not count");
@@ -310,10 +314,10 @@ mod tests {
     fn a_refused_take_over_bids_above_the_rival_and_remembers_it() {
         let mut ownership = Ownership::new(ME);
         let promised = |n| move || refused(Refusal::Promise { promised: rival(n) });
-        assert_eq!(bid(&mut ownership, promised(5)), (1, Verdict::TermUnknown));
-        assert_eq!(bid(&mut ownership, promised(8)), (6, Verdict::Outbid));
-        assert_eq!(bid(&mut ownership, || Answer::Lost), (9, Verdict::Unanswered));
-        assert_eq!(bid(&mut ownership, prepared), (10, Verdict::Won { is_blank: true, had_rival: true }));
+        assert_eq!(bid(&mut ownership, promised(5)), (1, TakeOverEnd::TermUnknown));
+        assert_eq!(bid(&mut ownership, promised(8)), (6, TakeOverEnd::Outbid));
+        assert_eq!(bid(&mut ownership, || Answer::Lost), (9, TakeOverEnd::Unanswered));
+        assert_eq!(bid(&mut ownership, prepared), (10, TakeOverEnd::Won { is_blank: true, had_rival: true }));
         assert!(ownership.has_promised(1) && !ownership.has_promised(2));
     }
 

@@ -45,7 +45,8 @@ impl Reports {
         }
         self.0.resize_with(self.0.len().max(usize::from(worker) + 1), Reported::default);
         let reported = &mut self.0[usize::from(worker)];
-        (reported.upto, reported.lease_end) = (told.upto, lease_end);
+        reported.upto = told.upto;
+        reported.lease_end = lease_end;
         for (id, promise) in told.raised {
             reported.promises.resize(reported.promises.len().max(id.index() + 1), Promise::ZERO);
             reported.promises[id.index()] = promise;
@@ -54,7 +55,9 @@ impl Reports {
     }
 
     pub(super) fn forget(&mut self, worker: WorkerIx) {
-        self.0.get_mut(usize::from(worker)).map(std::mem::take);
+        if let Some(reported) = self.0.get_mut(usize::from(worker)) {
+            *reported = Reported::default();
+        }
     }
 
     /// The promise in a worker's last report, and the end of the lease that came with it.

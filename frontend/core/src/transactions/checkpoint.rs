@@ -68,7 +68,8 @@ struct Segment {
 impl Segment {
     fn grow(&mut self, weight: usize, now: Duration) {
         self.began_at.get_or_insert(now);
-        (self.weight, self.grew_at) = (self.weight + weight, now);
+        self.weight += weight;
+        self.grew_at = now;
     }
 }
 
@@ -402,7 +403,8 @@ impl Checkpoints {
             let bytes =
                 |row: &Arc<Row>| if row.content.is_paged() { PAGED_SHARE } else { row.content.data_len() };
             let share = entry.row().map_or(0, bytes).clamp(SHARE_MIN, SHARE_MAX);
-            (entry.share.0, checkpoint.in_flight) = (Some(share), checkpoint.in_flight + share);
+            entry.share.0 = Some(share);
+            checkpoint.in_flight += share;
             // Each checkpoint makes an attempt of its own.
             entries.wake(at).retry();
         }
@@ -424,8 +426,9 @@ impl Checkpoints {
             }
             checkpoint.failed.push(at);
         }
-        (entry.share.0, checkpoint.in_flight, checkpoint.progress_at) =
-            (None, checkpoint.in_flight - share, now);
+        entry.share.0 = None;
+        checkpoint.in_flight -= share;
+        checkpoint.progress_at = now;
         false
     }
 

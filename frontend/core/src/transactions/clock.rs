@@ -40,7 +40,9 @@ impl Clock {
     }
 
     pub(super) fn set(&mut self, now: Duration, wall: UnixMillis) {
-        (self.now, self.wall, self.time_of_day) = (self.now.max(now), wall, wall);
+        self.now = self.now.max(now);
+        self.wall = wall;
+        self.time_of_day = wall;
     }
 
     /// Judges expiry by another time than the time of day, until the next call of [`Self::set`].
@@ -68,7 +70,8 @@ impl Clock {
 
     /// Begins a tick, and notes the overtime that the log's partition gets until the next one.
     pub(super) fn tick(&mut self, overtime: Duration) {
-        (self.next_tick, self.overtime) = (self.now + TICK, overtime);
+        self.next_tick = self.now + TICK;
+        self.overtime = overtime;
     }
 
     /// The deadline of a wait that begins at this moment.

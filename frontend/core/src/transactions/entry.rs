@@ -72,9 +72,18 @@ pub(super) fn suffices(row: Option<&Arc<Row>>, need: Need, wall: UnixMillis) -> 
 
 impl Entry {
     pub(super) fn new(key: Key, now: Duration) -> Self {
-        let (queue, steps, scan_id, share) = Default::default();
-        let (partition, version, is_working, failure) = (key.partition(), Version::Unfenced, false, None);
-        Self { key, partition, queue, steps, scan_id, share, version, is_working, failure, progress_at: now }
+        Self {
+            partition: key.partition(),
+            key,
+            queue: LockQueue::default(),
+            steps: Steps::default(),
+            scan_id: ScanId::default(),
+            share: WindowShare::default(),
+            version: Version::Unfenced,
+            is_working: false,
+            failure: None,
+            progress_at: now,
+        }
     }
 
     pub(super) fn loaded(&self) -> Option<&Option<Arc<Row>>> {
@@ -168,7 +177,8 @@ impl Entry {
         }
         self.load_from_cache(cores, need);
         if !self.satisfies(need, wall) {
-            (self.is_working, self.version) = (true, Version::Unfenced);
+            self.is_working = true;
+            self.version = Version::Unfenced;
         }
         self.is_working
     }
@@ -228,14 +238,16 @@ impl Entry {
         let had_marker = self.steps.work_succeeded(work, row);
         if let (true, Version::Loaded(Some(row))) = (self.steps.is_empty(), &mut self.version) {
             let row = Arc::make_mut(row);
-            (row.ballot, row.clock) = (ballot, clock);
+            row.ballot = ballot;
+            row.clock = clock;
         }
         had_marker
     }
 
     fn end_operation(&mut self, failure: Option<Failure>, now: Duration) {
         assert!(self.is_working, "an operation ends once");
-        (self.is_working, self.failure) = (false, failure);
+        self.is_working = false;
+        self.failure = failure;
         if failure.is_none() {
             self.progress_at = now;
         }

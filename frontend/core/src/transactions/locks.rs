@@ -451,7 +451,8 @@ impl Locks {
     pub(super) fn await_ballot(&mut self, entries: &mut WorkingSet, id: TransactionId, deadline: Duration) {
         let transaction = self.open.get_mut(&id).expect("a commit's transaction is open");
         transaction.keys.iter().for_each(|at| _ = entries.wake(*at));
-        (transaction.phase, transaction.deadline) = (Phase::Applying, deadline);
+        transaction.phase = Phase::Applying;
+        transaction.deadline = deadline;
     }
 
     #[inline]

@@ -116,7 +116,10 @@ impl Log {
 
     /// Continues a predecessor's log with this head, which is then due to be put. `steps` go into the head too.
     pub(super) fn take_over(&mut self, head: Head, steps: Vec<u8>) {
-        (self.head, self.head_steps, self.head_put, self.slot) = (head, steps, Put::Due, head.own_from);
+        self.head = head;
+        self.head_steps = steps;
+        self.head_put = Put::Due;
+        self.slot = head.own_from;
     }
 
     /// Whether the log has been taken over, so that batches may be appended.
@@ -204,7 +207,8 @@ impl Log {
         record::encode_batch(position, self.slot.segment, ends_segment, time, &mut bytes);
         self.closed.push_back(Batch { slot: self.slot, bytes: bytes.into(), put: Put::Due, opened_at });
         self.head.slots_used = self.head.slots_used.max(self.slot.index + 1);
-        (self.slot, self.closed_at) = (self.slot.next(ends_segment), clock.now());
+        self.slot = self.slot.next(ends_segment);
+        self.closed_at = clock.now();
         position
     }
 
@@ -262,7 +266,9 @@ impl Log {
         }
         while let Some(batch) = self.closed.pop_front_if(|batch| batch.put == Put::Stored) {
             self.longest_wait = self.longest_wait.max(batch.opened_at.map(|at| now.saturating_sub(at)));
-            (self.durable, self.durable_at, self.expected) = (self.durable + 1, now, waiting * 3 / 4);
+            self.durable += 1;
+            self.durable_at = now;
+            self.expected = waiting * 3 / 4;
         }
     }
 
@@ -275,14 +281,16 @@ impl Log {
 
     /// Has a head put that says after which position the log holds every write.
     pub(super) fn mark_complete_after(&mut self, position: Option<Position>) {
-        (self.head.complete_after, self.head_put) = (position, Put::Due);
+        self.head.complete_after = position;
+        self.head_put = Put::Due;
     }
 
     /// Has a head put that begins with the open segment. `last_tapped` is the last batch with changes for the archive
     /// that the log loses.
     pub(super) fn trim(&mut self, last_tapped: Position) {
         Branch::LogTrimmed.reached();
-        (self.head.first_segment, self.head_steps) = (self.slot.segment, Vec::new());
+        self.head.first_segment = self.slot.segment;
+        self.head_steps = Vec::new();
         self.mark_complete_after(self.head.complete_after.map(|after| after.max(last_tapped)));
     }
 

@@ -95,14 +95,16 @@ impl Recovery {
         match self.extent() {
             Err(Obstacle::Unread(mut keys)) => {
                 keys.retain(|key| !self.read.contains_key(key));
-                (self.reading, self.has_failed) = (keys.len(), false);
+                self.reading = keys.len();
+                self.has_failed = false;
                 Some(RecoveryAction::Read(keys))
             }
             Err(Obstacle::Damaged) => {
                 tracing::error!(
                     "the transaction log is damaged, or from a newer release; no client is served"
                 );
-                (self.has_read_all, self.is_damaged) = (true, true);
+                self.has_read_all = true;
+                self.is_damaged = true;
                 None
             }
             Ok((head, slots, own_from)) => {

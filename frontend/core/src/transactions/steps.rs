@@ -129,7 +129,8 @@ impl Steps {
         assert!(!self.is_recovered(), "a recovered key is put before it takes a new step");
         assert!(self.steps.last().is_none_or(|last| last.position <= step.position), "steps are in order");
         assert!(self.put_upto < step.position, "a put covers only batches whose steps have all arrived");
-        (self.replayed, self.changed_in) = (None, step.position.batch);
+        self.replayed = None;
+        self.changed_in = step.position.batch;
         if recounts {
             self.recounted_in = Some(step.segment);
         }
@@ -142,7 +143,9 @@ impl Steps {
                 Redo::Edit { edits: more, expires_at: next },
             ) => {
                 edits.extend_from_slice(more);
-                (*expires_at, *position, *result) = (*next, step.position, step.result);
+                *expires_at = *next;
+                *position = step.position;
+                *result = step.result;
             }
             _ => {
                 self.steps.reserve_exact(usize::from(self.steps.is_empty()));
@@ -157,7 +160,8 @@ impl Steps {
         // since an exit marker may void some of them.
         let earlier = self.steps.partition_point(|other| other.position <= step.position);
         self.steps.truncate(if step.redo.replaces() { 0 } else { earlier });
-        (self.marker, self.recounted_in) = (Some(Marker::Unread), Some(step.segment));
+        self.marker = Some(Marker::Unread);
+        self.recounted_in = Some(step.segment);
         self.steps.push(step);
         self.replayed = KeyState::after(&self.steps);
     }
@@ -262,7 +266,8 @@ impl Steps {
             (Work::Put(upto), _) => {
                 self.steps.retain(|step| step.position > upto);
                 if self.is_empty() && mutants::on(Mutant::UnpinWhileLogged) {
-                    (self.named_in, self.marker) = (None, None);
+                    self.named_in = None;
+                    self.marker = None;
                 }
             }
         }

@@ -174,7 +174,9 @@ impl Core {
                 self.follow_partition(id, fence);
                 late.into_iter().for_each(|done| self.start_flush(id, done));
                 self.wake_waiting(id);
-                self.partitions.get_mut(id).map(Partition::leave_unwanted);
+                if let Some(partition) = self.partitions.get_mut(id) {
+                    partition.leave_unwanted();
+                }
             }
         }
     }

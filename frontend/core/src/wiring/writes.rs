@@ -36,8 +36,6 @@ use crate::calls::Target;
 use crate::key_queue::{Item, KeyQueue, Outcome, Phase, QueueStep, Queued};
 use crate::op::{OpError, Written};
 use crate::partition::Action::Retake;
-use crate::partition::Partition;
-use crate::partition::ownership::Ownership;
 use crate::put::Put;
 use crate::rare::Branch;
 use crate::reach::Reach;
@@ -83,7 +81,9 @@ impl Core {
             self.out.read_index_due = true;
         }
         if batch.is_none() && self.queues.remove_if_empty(id) {
-            self.partitions.get_mut(partition).map(Partition::leave_unwanted);
+            if let Some(partition) = self.partitions.get_mut(partition) {
+                partition.leave_unwanted();
+            }
             return;
         }
         let Some(stamp) = stamp.filter(|_| self.is_reachable(partition)) else { return self.wait(id, batch) };
@@ -137,10 +137,9 @@ impl Core {
                 return self.start_put(id, batch, row);
             }
             Next::Answer(ballot, clock, holder) => {
-                self.partitions
-                    .get_mut(at)
-                    .map(|partition| &mut partition.ownership)
-                    .map(Ownership::succeeded);
+                if let Some(partition) = self.partitions.get_mut(at) {
+                    partition.ownership.succeeded();
+                }
                 let synchronous = vec![self.workers.name(holder)];
                 batch.succeed(Written { ballot, clock, synchronous, asynchronous: None }, &mut self.out);
             }
@@ -205,7 +204,9 @@ impl Core {
         let queue = &mut self.queues[id];
         let partition = queue.key().partition();
         self.reads.put_began(queue.key());
-        self.partitions.get_mut(partition).map(Partition::put_began);
+        if let Some(partition) = self.partitions.get_mut(partition) {
+            partition.put_began();
+        }
         let (put, step) = Put::begin(batch, row.with_checksum(), reach!(self, partition));
         queue.enter(Phase::Put(put));
         self.follow_queue(id, step);

@@ -271,7 +271,7 @@ fn differing(stretch: &Stretch) -> Vec<KeyHash> {
 
 /// The repair that one key needs, judging by the replicas' digest entries for it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Verdict {
+enum NeededRepair {
     Equal,
     /// The version at `ballot` is chosen, and is to be copied from the replica at index `from` to
     /// those at the indexes in `to`.
@@ -294,23 +294,28 @@ enum Verdict {
 /// Returns whether some replica lacks the highest version of the key with this hash, or cannot read
 /// it. `across` has each replica's digest entry for the key, in the order of `parts`.
 pub(super) fn differs(parts: &[Part], hash: KeyHash, across: &[Option<DigestEntry>]) -> bool {
-    judge(parts, hash, across, None) != Verdict::Equal
+    judge(parts, hash, across, None) != NeededRepair::Equal
 }
 
 /// Decides how to repair one key. `across` has each replica's digest entry for the key, in the
 /// order of `all`. `in_flight` is the lowest ballot of the owner's puts in flight.
-fn judge(all: &[Part], hash: KeyHash, across: &[Option<DigestEntry>], in_flight: Option<Ballot>) -> Verdict {
+fn judge(
+    all: &[Part],
+    hash: KeyHash,
+    across: &[Option<DigestEntry>],
+    in_flight: Option<Ballot>,
+) -> NeededRepair {
     let is_readable = |part: usize| across[part].map(|entry| entry.condition.is_readable());
     let row = |part: usize| across[part].map_or(Ballot::ZERO, |entry| entry.ballot);
     // A key below the flush counts as deleted by it.
     let flushable = across.iter().flatten().all(|entry| entry.flushable);
     let version = |part: usize| if flushable { row(part).max(all[part].state.flush) } else { row(part) };
     let parts = 0..all.len();
-    let Some(highest) = parts.clone().map(version).max() else { return Verdict::Equal };
+    let Some(highest) = parts.clone().map(version).max() else { return NeededRepair::Equal };
     let Some(from) =
         parts.clone().filter(|part| is_readable(*part) == Some(true)).max_by_key(|part| row(*part))
     else {
-        return Verdict::Damaged;
+        return NeededRepair::Damaged;
     };
     let is_tombstone = across[from].is_some_and(|entry| entry.tombstone && entry.ballot == highest);
     let collected =
@@ -320,10 +325,10 @@ fn judge(all: &[Part], hash: KeyHash, across: &[Option<DigestEntry>], in_flight:
         .filter(|part| version(*part) < highest && !collected(*part) || is_readable(*part) == Some(false))
         .collect();
     if lacking.is_empty() {
-        return Verdict::Equal;
+        return NeededRepair::Equal;
     }
     if in_flight.is_some_and(|lowest| lowest <= highest) {
-        return Verdict::UnderWay;
+        return NeededRepair::UnderWay;
     }
     let mut holders = parts.filter(|part| row(*part) == highest);
     let is_chosen = holders.clone().count() >= majority(across.len());
@@ -335,8 +340,8 @@ fn judge(all: &[Part], hash: KeyHash, across: &[Option<DigestEntry>], in_flight:
                 || across[*part].is_some_and(|entry| entry.condition.unchecked().is_none()))
     };
     match holders.rfind(is_source).filter(|_| is_chosen) {
-        Some(from) => Verdict::Replicate { ballot: highest, from, to: lacking },
-        None => Verdict::Rewrite { from },
+        Some(from) => NeededRepair::Replicate { ballot: highest, from, to: lacking },
+        None => NeededRepair::Rewrite { from },
     }
 }
 
@@ -381,14 +386,14 @@ async fn settle_what_fits<P: Peers>(
                 Work { peers, group, is_verified: verifies, chosen: Vec::new(), minority: Vec::new() };
             for (hash, across) in across(&parts) {
                 match judge(&parts, hash, &across, in_flight) {
-                    Verdict::Equal => {}
-                    Verdict::Replicate { ballot, from, to } => {
+                    NeededRepair::Equal => {}
+                    NeededRepair::Replicate { ballot, from, to } => {
                         let is_tombstone = across[from].is_some_and(|entry| entry.tombstone);
                         work.chosen.push(Chosen { from, hash, ballot, is_tombstone, to });
                     }
-                    Verdict::Rewrite { from } => work.minority.push((from, hash)),
-                    Verdict::UnderWay => under_way.push(hash),
-                    Verdict::Damaged => done.damaged.push(hash),
+                    NeededRepair::Rewrite { from } => work.minority.push((from, hash)),
+                    NeededRepair::UnderWay => under_way.push(hash),
+                    NeededRepair::Damaged => done.damaged.push(hash),
                 }
             }
             match work.run(&mut under_way, done).await {

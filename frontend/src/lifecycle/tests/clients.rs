@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::lifecycle::clients::{Clients, Facts, Verdict, Way};
+use crate::lifecycle::clients::{ClientPlan, Clients, Facts, Way};
 
 fn active() -> Facts {
     Facts { is_leader: true, is_open: true, has_company: true, reaches_workers: true, ..Facts::default() }
@@ -19,7 +19,7 @@ fn standby() -> Facts {
 }
 
 /// Returns after how many milliseconds the first wanted verdict comes, when the facts change from `before` to `then`.
-fn first(before: Facts, then: Facts, is_wanted: fn(Verdict) -> bool) -> Option<u64> {
+fn first(before: Facts, then: Facts, is_wanted: fn(ClientPlan) -> bool) -> Option<u64> {
     let mut clients = Clients::default();
     clients.next(before, Duration::ZERO);
     (0..60_000).step_by(100).find(|now| is_wanted(clients.next(then, Duration::from_millis(*now))))
@@ -27,7 +27,7 @@ fn first(before: Facts, then: Facts, is_wanted: fn(Verdict) -> bool) -> Option<u
 
 #[test]
 fn clients_wait_five_seconds_for_a_successor_unless_that_is_held_up() {
-    let (lost, gives_up) = (Facts::default(), |it: Verdict| it.way != Way::Wait);
+    let (lost, gives_up) = (Facts::default(), |it: ClientPlan| it.way != Way::Wait);
     assert_eq!(first(standby(), lost, gives_up), Some(5_000));
     assert_eq!(first(standby(), Facts { is_held_up: true, ..lost }, gives_up), None);
     assert_eq!(first(standby(), lost, |it| it.is_cut_off), Some(6_000));

@@ -20,7 +20,7 @@ use tercet_proto::frontends::{FollowerProgress, SiteFrame};
 use tercet_runner::Failure;
 use tokio::time::sleep;
 
-use super::room::{Shortage, Verdict};
+use super::room::{FrameAction, Shortage};
 use super::{Site, new_cursor, refusal};
 use crate::apply::{self, Outcome, Rules, leading_keys};
 use crate::lineage::keeps_data;
@@ -165,26 +165,26 @@ impl Site {
             }
         }
         let cause = match Box::pin(self.store_steps(part, frame, steps)).await {
-            Ok(Verdict::Store(pause)) => {
+            Ok(FrameAction::Store(pause)) => {
                 if !pause.is_zero() {
                     sleep(pause).await;
                 }
                 return Ok(());
             }
-            Ok(Verdict::AwaitEmptying) => return Err(OpError::Loading(Loading::Flushing).into()),
-            Ok(Verdict::AwaitDeletions { goal_bytes }) => {
+            Ok(FrameAction::AwaitEmptying) => return Err(OpError::Loading(Loading::Flushing).into()),
+            Ok(FrameAction::AwaitDeletions { goal_bytes }) => {
                 return Err(full(format_args!(
                     "; add space, or delete keys at the source until its used_memory_dataset is below {goal_bytes}"
                 )));
             }
-            Ok(Verdict::NoRoom { goal_bytes }) => {
+            Ok(FrameAction::NoRoom { goal_bytes }) => {
                 return Err(full(format_args!(
                     ", and what it lacks does not fit beside its data; add space, or make sure that the source's \
                      used_memory_dataset is below {goal_bytes} and send FOLLOW DISCARD to the site, which then has no \
                      keys until its new copy is complete"
                 )));
             }
-            Ok(Verdict::Copy) => "the disks have room for the source's data but not for its stream",
+            Ok(FrameAction::Copy) => "the disks have room for the source's data but not for its stream",
             Err(Failure::Op(OpError::Damaged)) => "a key is damaged or does not fit the stream",
             Err(Failure::Op(error @ (OpError::ValueTooLarge { .. } | OpError::TooManyElements { .. }))) => {
                 return Err(refusal(format_args!(
@@ -263,7 +263,7 @@ impl Site {
         part: Part,
         frame: &SiteFrame,
         mut steps: Vec<Received>,
-    ) -> Result<Verdict, Failure> {
+    ) -> Result<FrameAction, Failure> {
         let (role, shortage) = (self.coordinator.role(), self.shortage().await?);
         let makes_room =
             part == Part::SnapshotEnd || steps.iter().any(|step| matches!(step, Received::Flush(_)));
@@ -279,7 +279,7 @@ impl Site {
         let before = self.progress_in(&transaction).unwrap_or_default();
         if before.cursor == frame.to {
             transaction.commit(Vec::new()).await.map_err(CommitError::refusal)?;
-            return Ok(Verdict::Store(Duration::ZERO));
+            return Ok(FrameAction::Store(Duration::ZERO));
         }
         let present = self.coordinator.role();
         let Role::Follower { staging, .. } = &present else {
@@ -303,13 +303,13 @@ impl Site {
         };
         let Outcome { mut changes, has_field_expiry, added_bytes } =
             apply::run(&mut transaction, &steps, rules).await.map_err(CommitError::refusal)?;
-        let (mut progress, mut verdict) = (progress_after(frame, before), Verdict::Store(Duration::ZERO));
+        let (mut progress, mut verdict) = (progress_after(frame, before), FrameAction::Store(Duration::ZERO));
         if let Some(shortage) = shortage {
             let held_bytes = shortage.held_bytes.max(progress.held_bytes);
             let added = if makes_room { 0 } else { added_bytes };
             verdict =
                 Shortage { held_bytes, ..shortage }.judge(added, part == Part::Snapshot, frame.source_bytes);
-            if !matches!(verdict, Verdict::Store(_)) {
+            if !matches!(verdict, FrameAction::Store(_)) {
                 return Ok(verdict);
             } else if !shortage.is_emptying {
                 progress.held_bytes = held_bytes;

@@ -29,8 +29,9 @@ pub(super) struct Shortage {
     pub(super) is_emptying: bool,
 }
 
+/// What a site does with the next frame, given the room that it has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Verdict {
+pub(super) enum FrameAction {
     /// The site stores the frame, and then pauses for this long.
     Store(Duration),
     /// The frame has to wait until the flushed databases are empty.
@@ -46,33 +47,33 @@ pub(super) enum Verdict {
 impl Shortage {
     /// Judges a frame that adds `added` bytes. `source_bytes` is the present size of the source's data, unless the
     /// source's release does not send that.
-    pub(super) fn judge(self, added: u64, is_of_copy: bool, source_bytes: Option<u64>) -> Verdict {
+    pub(super) fn judge(self, added: u64, is_of_copy: bool, source_bytes: Option<u64>) -> FrameAction {
         let Self { held_bytes, staged_bytes, .. } = self;
         // The workers let the data grow again once a tenth is deleted.
         let goal_bytes = held_bytes - held_bytes / 10;
         if added == 0 || mutants::on(Mutant::SiteIntoReserve) {
-            return Verdict::Store(Duration::ZERO);
+            return FrameAction::Store(Duration::ZERO);
         } else if self.is_emptying {
-            return Verdict::AwaitEmptying;
+            return FrameAction::AwaitEmptying;
         }
-        let Some(source_bytes) = source_bytes else { return Verdict::NoRoom { goal_bytes } };
+        let Some(source_bytes) = source_bytes else { return FrameAction::NoRoom { goal_bytes } };
         // Both sizes are estimates, so a smaller difference proves nothing.
         if source_bytes >= held_bytes - held_bytes / 20 {
-            return Verdict::AwaitDeletions { goal_bytes };
+            return FrameAction::AwaitDeletions { goal_bytes };
         }
         // Deleting ends a shortage only while a quarter of the reserve is free.
         let (for_stream, for_copy) = (self.room_above(2), self.room_above(4));
-        let store = |room: u64| Verdict::Store(REPORT_TIME.mul_f64(added as f64 / room as f64));
+        let store = |room: u64| FrameAction::Store(REPORT_TIME.mul_f64(added as f64 / room as f64));
         // A copy that has outgrown its source needs the deletions in the stream, like the data that clients see.
         if is_of_copy && staged_bytes <= source_bytes.saturating_add(for_copy) {
             let rest = source_bytes.saturating_sub(staged_bytes).max(added);
-            if rest <= for_copy { store(for_copy) } else { Verdict::NoRoom { goal_bytes } }
+            if rest <= for_copy { store(for_copy) } else { FrameAction::NoRoom { goal_bytes } }
         } else if added <= for_stream {
             store(for_stream)
         } else if source_bytes <= for_copy {
-            Verdict::Copy
+            FrameAction::Copy
         } else {
-            Verdict::NoRoom { goal_bytes }
+            FrameAction::NoRoom { goal_bytes }
         }
     }
 
@@ -91,7 +92,7 @@ impl Shortage {
 mod tests {
     use super::*;
 
-    const NO_ROOM: Verdict = Verdict::NoRoom { goal_bytes: 900 };
+    const NO_ROOM: FrameAction = FrameAction::NoRoom { goal_bytes: 900 };
 
     /// A site that holds 1,000 bytes. With its whole reserve free, it has room for 100 bytes of the stream, and for a
     /// copy of 150.
@@ -103,21 +104,21 @@ mod tests {
     #[test]
     fn the_stream_gets_half_of_the_reserve_once_the_source_has_shrunk() {
         for (free, added, source, verdict) in [
-            (0, 0, None, Verdict::Store(Duration::ZERO)),
+            (0, 0, None, FrameAction::Store(Duration::ZERO)),
             (1_600, 1, None, NO_ROOM),
-            (1_600, 1, Some(950), Verdict::AwaitDeletions { goal_bytes: 900 }),
-            (1_600, 1, Some(u64::MAX), Verdict::AwaitDeletions { goal_bytes: 900 }),
-            (1_600, 50, Some(900), Verdict::Store(REPORT_TIME / 2)),
+            (1_600, 1, Some(950), FrameAction::AwaitDeletions { goal_bytes: 900 }),
+            (1_600, 1, Some(u64::MAX), FrameAction::AwaitDeletions { goal_bytes: 900 }),
+            (1_600, 50, Some(900), FrameAction::Store(REPORT_TIME / 2)),
             (1_600, 101, Some(900), NO_ROOM),
-            (1_600, 101, Some(150), Verdict::Copy),
+            (1_600, 101, Some(150), FrameAction::Copy),
             (800, 1, Some(51), NO_ROOM),
-            (800, 1, Some(50), Verdict::Copy),
-            (0, 1, Some(0), Verdict::Copy),
+            (800, 1, Some(50), FrameAction::Copy),
+            (0, 1, Some(0), FrameAction::Copy),
         ] {
             assert_eq!(site(free, 0).judge(added, false, source), verdict, "{free} {added} {source:?}");
         }
         let emptying = Shortage { is_emptying: true, ..site(1_600, 0) };
-        assert_eq!(emptying.judge(1, false, Some(0)), Verdict::AwaitEmptying);
+        assert_eq!(emptying.judge(1, false, Some(0)), FrameAction::AwaitEmptying);
         let unknown_reserve = ShortDisk { free_bytes: 1_600, reserve_bytes: 0 };
         assert_eq!(Shortage { disk: unknown_reserve, ..site(0, 0) }.judge(1, false, Some(900)), NO_ROOM);
     }
@@ -126,10 +127,10 @@ mod tests {
     fn a_copy_goes_on_only_if_its_rest_fits_and_begins_again_if_it_has_outgrown_its_source() {
         for (free, staged, source, verdict) in [
             (1_600, 0, 151, NO_ROOM),
-            (1_600, 100, 250, Verdict::Store(REPORT_TIME / 2)),
-            (1_600, 900, 500, Verdict::Store(REPORT_TIME * 3 / 4)),
+            (1_600, 100, 250, FrameAction::Store(REPORT_TIME / 2)),
+            (1_600, 900, 500, FrameAction::Store(REPORT_TIME * 3 / 4)),
             (800, 900, 500, NO_ROOM),
-            (800, 900, 50, Verdict::Copy),
+            (800, 900, 50, FrameAction::Copy),
         ] {
             assert_eq!(site(free, staged).judge(75, true, Some(source)), verdict, "{free} {staged} {source}");
         }
