@@ -9,7 +9,7 @@ mod allowance;
 mod codec;
 #[doc(hidden)]
 pub mod fuzzing;
-mod ledger;
+mod journal_state;
 mod memo;
 #[cfg(any(test, feature = "testing"))]
 pub mod memory;

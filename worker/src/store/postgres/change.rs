@@ -18,7 +18,7 @@ use tokio_postgres::Error as DriverError;
 use tokio_postgres::types::ToSql;
 
 use super::super::codec::{encode_clock, encode_places};
-use super::super::ledger::Seen;
+use super::super::journal_state::Seen;
 use super::super::{CommitOutcome, PartitionChange, RowOutcome, StoreError, place_of};
 use super::Session;
 use super::columns::{

@@ -20,7 +20,7 @@ use tokio_postgres::types::ToSql;
 use tokio_postgres::{Statement, ToStatement};
 
 use super::super::codec::{encode_places, encode_rows};
-use super::super::ledger::Seen;
+use super::super::journal_state::Seen;
 use super::super::memtable::REDO_DISK_BYTES;
 use super::super::{CommitBatch, CommitOutcome, RowAddress, RowOutcome, StoreError, Write};
 use super::checks::HAS_DURABLE_STORAGE;

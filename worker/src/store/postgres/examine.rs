@@ -52,8 +52,8 @@ pub async fn examine(config: &Config) -> Result<Option<Examined>, StoreError> {
     within(timeout, set_up(&client, Role::Reader, &store.target)).await?;
     let last_ran =
         within(timeout, client.query_one(LAST_RAN, &[])).await?.get::<_, Option<_>>(0).map(UnixMillis);
-    let (loaded, ledger, applied) = open::load(&client, timeout).await?;
-    let session = store.begin_session(client, lost, &loaded, ledger).await?;
+    let (loaded, journal_state, applied) = open::load(&client, timeout).await?;
+    let session = store.begin_session(client, lost, &loaded, journal_state).await?;
     session.writers.close();
     fill_memtable(&session, &applied).await?;
     let data_directory = session.data_directory.clone();

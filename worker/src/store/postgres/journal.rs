@@ -16,7 +16,7 @@ use tokio_postgres::types::ToSql;
 use self::checkpoint::{ADVANCES_MAX, CHECKPOINT_EVERY};
 use super::super::StoreError;
 use super::super::codec::{Advance, decode_advances, decode_places, encode_advances};
-use super::super::ledger::{Ledger, Seen};
+use super::super::journal_state::{JournalState, Seen};
 use super::columns::{checksum_column, partition_id, signed, unsigned};
 use super::connect::Lost;
 use super::metrics::Metrics;
@@ -37,11 +37,11 @@ const CHANGES: &str = "SELECT i.pruned_seq, j.seq, j.places, j.flushed, j.advanc
 /// The columns that [`check`] expects.
 pub(super) const COLUMNS: &str = "seq, places, flushed, advances, checksum";
 
-/// Shares a [`Ledger`] between the transactions that write journal rows and the task that makes checkpoints.
+/// Shares a [`JournalState`] between the transactions that write journal rows and the task that makes checkpoints.
 ///
 /// Invariant: each seq that it gives out ends as committed or aborted, or else the store is lost.
 pub(super) struct Journal {
-    ledger: Mutex<Ledger>,
+    state: Mutex<JournalState>,
     checkpoint_due: Notify,
     /// Keeps an older journal checkpoint from being written over a newer one. It is taken before all other locks, and
     /// holds a seq below which this session has pruned the journal.
@@ -51,20 +51,20 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    pub(super) fn new(ledger: Ledger, lost: Lost, metrics: Arc<Metrics>) -> Self {
+    pub(super) fn new(state: JournalState, lost: Lost, metrics: Arc<Metrics>) -> Self {
         let (checkpoint_due, checkpointing) = Default::default();
-        Self { ledger: Mutex::new(ledger), checkpoint_due, checkpointing, lost, metrics }
+        Self { state: Mutex::new(state), checkpoint_due, checkpointing, lost, metrics }
     }
 
-    /// Locks the ledger for reading.
-    pub(super) fn ledger(&self) -> impl Deref<Target = Ledger> {
-        self.ledger.lock()
+    /// Locks the journal state for reading.
+    pub(super) fn state(&self) -> impl Deref<Target = JournalState> {
+        self.state.lock()
     }
 
     /// Allocates the journal seq for a new transaction. `sums` has the transaction's highest ballot and clock for each
     /// partition that it writes to.
     pub(super) fn begin(&self, sums: Vec<(PartitionId, Seen)>) -> Result<InFlight<'_>, StoreError> {
-        let (number, advances) = self.ledger.lock().begin(sums);
+        let (number, advances) = self.state.lock().begin(sums);
         Ok(InFlight { journal: self, seq: signed(number)?, number, advances, ended: false })
     }
 }
@@ -91,16 +91,15 @@ impl InFlight<'_> {
     /// Records that the transaction certainly aborted.
     pub(super) fn aborted(mut self) {
         self.ended = true;
-        self.journal.ledger.lock().aborted(self.number);
+        self.journal.state.lock().aborted(self.number);
     }
 
     /// Records the commit and returns its seq.
     pub(super) fn committed(mut self) -> u64 {
         self.ended = true;
-        let mut ledger = self.journal.ledger.lock();
-        ledger.committed(self.number, &self.advances);
-        if ledger.since_checkpoint() >= CHECKPOINT_EVERY || ledger.advances_since_checkpoint() >= ADVANCES_MAX
-        {
+        let mut state = self.journal.state.lock();
+        state.committed(self.number, &self.advances);
+        if state.since_checkpoint() >= CHECKPOINT_EVERY || state.advances_since_checkpoint() >= ADVANCES_MAX {
             self.journal.checkpoint_due.notify_one();
         }
         self.journal.metrics.journal_seq.set(self.number as f64);
@@ -160,7 +159,7 @@ pub(super) async fn changes(
     limit: usize,
 ) -> Result<Changes, StoreError> {
     // Commits that begin from now on have higher seqs, and all up to this one are there to be read.
-    let settled = signed(journal.ledger().settled_seq())?;
+    let settled = signed(journal.state().settled_seq())?;
     let mut changes = Changes { upto: since, ..Changes::default() };
     let (mut entries, mut flushed, mut rows) = (BTreeSet::new(), BTreeSet::new(), 0);
     'reading: loop {

@@ -100,7 +100,7 @@ use self::prefixes::CommonPrefixes;
 use self::purge::{Purge, Purger};
 use self::redo::RedoLog;
 use self::server::Server;
-use super::ledger::Ledger;
+use super::journal_state::JournalState;
 use super::memo::{Memo, Moment};
 use super::{
     CommitBatch, CommitOutcome, Conflict, Counts, ListOptions, Listing, Loaded, LooseBody, Page,
@@ -365,9 +365,9 @@ impl PostgresStore {
         open::start_generation(&control, &self.owner, timeout).await?;
         open::end_other_backends(&control, timeout).await?;
         self.monitor.check_table(&control, timeout).await?;
-        let (loaded, ledger, applied) = open::load(&control, timeout).await?;
+        let (loaded, journal_state, applied) = open::load(&control, timeout).await?;
         redo::replay(&control, &applied, timeout).await?;
-        let session = self.begin_session(control, lost, &loaded, ledger).await?;
+        let session = self.begin_session(control, lost, &loaded, journal_state).await?;
         limit::begin(&session).await.inspect_err(|_| _ = session.lost.close())?;
         self.metrics.journal_seq.set(loaded.identity.journal_seq as f64);
         let loaded = Loaded { was_rebuilt: self.breakage.is_found.swap(false, Ordering::SeqCst), ..loaded };
@@ -380,7 +380,7 @@ impl PostgresStore {
         control: Client,
         lost: Lost,
         loaded: &Loaded,
-        ledger: Ledger,
+        journal_state: JournalState,
     ) -> Result<Arc<Session>, StoreError> {
         let (target, timeout) = (&self.target.until(&lost), self.target.timeout());
         let fence = if target.is_sole { Some(within(timeout, Fence::on(&control)).await?) } else { None };
@@ -399,7 +399,7 @@ impl PostgresStore {
             fence,
             writers,
             readers,
-            journal: Journal::new(ledger, lost.clone(), self.metrics.clone()),
+            journal: Journal::new(journal_state, lost.clone(), self.metrics.clone()),
             redo: RedoLog::default(),
             purger: Purger::new(&loaded.partitions),
             counters: KeyCounters::default(),
@@ -477,7 +477,7 @@ impl Session {
 
     /// Returns a value that changes with every write.
     fn activity(&self) -> (u64, Moment) {
-        let seq = self.journal.ledger().durable_seq();
+        let seq = self.journal.state().durable_seq();
         (seq, self.memo.lock().now())
     }
 
@@ -494,7 +494,7 @@ impl Session {
             self.monitor.with_reserve(|reserve| reserve.room(disk, reusable))
         });
         let keys = self.rows.load(Ordering::Relaxed);
-        let journal_seq = self.journal.ledger().durable_seq();
+        let journal_seq = self.journal.state().durable_seq();
         let limit = self.monitor.with_allowance(|allowance| allowance.as_disk());
         limit.inspect(|limit| self.metrics.observe_disk(*limit));
         Usage {

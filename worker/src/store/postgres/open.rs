@@ -16,7 +16,7 @@ use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, Row};
 
 use super::super::codec::{FORMAT_VERSION, decode_clock};
-use super::super::ledger::{Ledger, Seen};
+use super::super::journal_state::{JournalState, Seen};
 use super::super::{Identity, Loaded, PartitionRecord, RingRegister, StoreError};
 use super::checks::DataOwner;
 use super::columns::{HashColumn, ballot_at, place_at, promise_at, unsigned};
@@ -222,7 +222,7 @@ pub(super) async fn start_generation(
 pub(super) async fn load(
     client: &Client,
     timeout: Duration,
-) -> Result<(Loaded, Ledger, Vec<u64>), StoreError> {
+) -> Result<(Loaded, JournalState, Vec<u64>), StoreError> {
     const PARTITION_ROWS: &str = "SELECT id, vector, \
          (promised).epoch, (promised).n, (promised).incarnation, \
          (floor).epoch, (floor).n, (floor).incarnation, (floor).seq, \
@@ -275,7 +275,7 @@ pub(super) async fn load(
 
     let seen = |record: &PartitionRecord| Seen { vector: record.vector.clone(), highest: record.highest };
     let seen = partitions.iter().map(seen).collect();
-    let ledger = Ledger::new(last_seq, unsigned(checkpoint)?, seen, replayed);
+    let journal_state = JournalState::new(last_seq, unsigned(checkpoint)?, seen, replayed);
     let lease = Duration::from_micros(unsigned(identity.get(10))?);
     let identity = Identity {
         worker_uuid: identity.get(0),
@@ -283,7 +283,7 @@ pub(super) async fn load(
         journal_seq: last_seq,
         register: register(&identity, 4)?,
     };
-    Ok((Loaded { identity, partitions, lease, was_rebuilt: false }, ledger, applied))
+    Ok((Loaded { identity, partitions, lease, was_rebuilt: false }, journal_state, applied))
 }
 
 /// The columns of the identity's row that hold the ring register.

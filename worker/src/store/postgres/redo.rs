@@ -338,8 +338,8 @@ async fn write_blocked(
 
 /// Deletes the log rows of fully applied commits.
 async fn trim(session: &Session, trimmed: &mut u64) -> Result<(), StoreError> {
-    // Read the ledger first: a commit enters the memtable before it stops being in flight.
-    let open = session.journal.ledger().settled_seq() + 1;
+    // Read the journal state first: a commit enters the memtable before it stops being in flight.
+    let open = session.journal.state().settled_seq() + 1;
     let (oldest, empty) = {
         let memtable = session.redo.memtable();
         session.metrics.redo_rows.set(memtable.len() as f64);

@@ -14,7 +14,7 @@
 //! values, such as a flush, must abort it. With several shards it has those of its frontend, and
 //! ends when one of them comes or goes.
 
-mod ledger;
+mod coverage;
 pub mod media_types;
 mod read;
 mod survey;
@@ -33,8 +33,8 @@ use tercet_ring::Partitions;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
-use self::ledger::Ledger;
-pub use self::ledger::{PART_BYTES, Page};
+use self::coverage::Coverage;
+pub use self::coverage::{PART_BYTES, Page};
 use self::survey::Survey;
 pub(crate) use self::ticket::Inclusion;
 pub use self::ticket::Ticket;
@@ -89,7 +89,7 @@ impl Scope {
 struct Snapshot {
     id: String,
     scope: Scope,
-    ledger: Mutex<Ledger>,
+    coverage: Mutex<Coverage>,
     /// Locked exclusively while the snapshot is cut, and shared while a write reports its changes. See
     /// [`Ticket::hold_cuts`].
     cutting: RwLock<()>,
@@ -142,7 +142,7 @@ impl Snapshots {
     ) -> Result<(String, UnixMillis), SnapshotError> {
         let snapshot = Arc::new(Snapshot {
             id: format!("{:032x}", rand::random::<u128>()),
-            ledger: Mutex::new(Ledger::new(scope.partitions(), hub.memory().clone())),
+            coverage: Mutex::new(Coverage::new(scope.partitions(), hub.memory().clone())),
             scope,
             cutting: RwLock::default(),
             fence: fence.into(),
@@ -165,7 +165,7 @@ impl Snapshots {
             older_writes.ended().await;
             {
                 let _no_write_decides = snapshot.cutting.write();
-                snapshot.ledger.lock().cut(at_cut());
+                snapshot.coverage.lock().cut(at_cut());
             }
             let moment = UnixMillis::now();
             self.drain().await;
@@ -200,7 +200,7 @@ impl Snapshots {
     pub fn end(&self, id: &str) {
         if let Some(snapshot) = self.find(id) {
             // Later writes save nothing, so a read that is under way must not complete.
-            snapshot.ledger.lock().abort("it was closed");
+            snapshot.coverage.lock().abort("it was closed");
             self.0.write().renew(|open| open.retain(|other| other.id != id));
             snapshot.activity.notify_one();
         }
@@ -209,7 +209,7 @@ impl Snapshots {
     /// The urgency of the most urgent snapshot. It counts for all of them, since they take their steps in turn.
     fn urgency(&self) -> f64 {
         let open = self.0.read().snapshots().to_vec();
-        open.iter().map(|snapshot| snapshot.ledger.lock().urgency()).fold(0.0, f64::max)
+        open.iter().map(|snapshot| snapshot.coverage.lock().urgency()).fold(0.0, f64::max)
     }
 
     fn find(&self, id: &str) -> Option<Arc<Snapshot>> {

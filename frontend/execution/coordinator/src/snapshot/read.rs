@@ -1,5 +1,5 @@
 //! Opens snapshots and reads their pages. A page is made by listing or scanning the live keys, each as a quorum has it.
-//! The snapshot's ledger then replaces the values that were overwritten after the cut.
+//! The snapshot's coverage then replaces the values that were overwritten after the cut.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tercet_core::transactions::names::Names;
 use tercet_ring::Partitions;
 use tercet_scheduler::{Backlog, Job};
 
-use super::ledger::{KeyPosition, place_of, start_of};
+use super::coverage::{KeyPosition, place_of, start_of};
 use super::survey::Survey;
 use super::{Page, Scope, Snapshot, SnapshotError};
 use crate::databases::numbering::Numbering;
@@ -111,7 +111,7 @@ impl Coordinator {
                 // The next page may need the memory.
                 _ => progress.1 = None,
             }
-            let unread = snapshot.ledger.lock().unread()?;
+            let unread = snapshot.coverage.lock().unread()?;
             let (rows, next) = match unread {
                 Some(from) => self.fenced_rows(&snapshot, from).await?,
                 None => (Vec::new(), None),
@@ -123,9 +123,9 @@ impl Coordinator {
                 }
             }
             if self.scope() != snapshot.scope {
-                snapshot.ledger.lock().abort("another frontend was active meanwhile");
+                snapshot.coverage.lock().abort("another frontend was active meanwhile");
             }
-            let mut page = snapshot.ledger.lock().page(rows, next)?;
+            let mut page = snapshot.coverage.lock().page(rows, next)?;
             // A follower also writes to spares.
             page.rows.retain(|row| row.key.database().get() < self.databases());
             let page = Arc::new(page);
@@ -138,7 +138,7 @@ impl Coordinator {
 /// Live rows from a place on, and where the following ones start. Each value is one that a
 /// linearizable read has returned, or would have.
 ///
-/// Keys that were written after the cut are left out, since the ledger would drop their values. Reading those would
+/// Keys that were written after the cut are left out, since the coverage would drop their values. Reading those would
 /// make a snapshot chase a bulk load, which adds keys about as fast as they can be read.
 async fn live_rows(
     coordinator: &Coordinator,
@@ -169,8 +169,8 @@ async fn live_rows(
     };
     let found = keys.len();
     {
-        let ledger = snapshot.ledger.lock();
-        keys.retain(|(key, _)| !ledger.is_overwritten(key));
+        let coverage = snapshot.coverage.lock();
+        keys.retain(|(key, _)| !coverage.is_overwritten(key));
     }
     let scanned = keys.iter().filter(|(_, row)| row.is_some()).count();
     let is_narrow = next.is_some_and(|next| next.partition.get() <= from.partition.get() + 1);
@@ -248,8 +248,8 @@ async fn list(
 ) -> Result<CurrentPage, OpError> {
     let listed = coordinator.keys(from, limit, KeyFilter { database, ..KeyFilter::default() }).await?;
     let unchanged = {
-        let ledger = snapshot.ledger.lock();
-        listed.keys.iter().filter(|listed| !ledger.is_overwritten(&listed.key)).count()
+        let coverage = snapshot.coverage.lock();
+        listed.keys.iter().filter(|listed| !coverage.is_overwritten(&listed.key)).count()
     };
     let mut scanned = match pays(unchanged, listed.keys.len()) {
         true => scan_values(coordinator, database, &listed.keys, bytes_max).await,

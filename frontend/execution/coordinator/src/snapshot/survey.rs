@@ -5,7 +5,7 @@
 //! 6 to 16,383. It thus makes at most one pass more than there are databases with keys.
 //!
 //! A key that has not been written since the snapshot's moment lives throughout the survey, which therefore finds its
-//! database. The ledger has the old values of all other keys.
+//! database. The coverage has the old values of all other keys.
 
 use std::collections::BTreeSet;
 

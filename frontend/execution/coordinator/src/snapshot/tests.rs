@@ -99,7 +99,7 @@ async fn a_snapshot_waits_for_writes_in_flight_before_and_after_its_cut() {
     let mut begin = pin!(snapshots.begin(earlier(), None, &hub, Default::default));
     assert!(poll!(&mut begin).is_pending());
     let second = snapshots.ticket();
-    assert!(!second.snapshots()[0].ledger.lock().is_cut());
+    assert!(!second.snapshots()[0].coverage.lock().is_cut());
     drop(first);
     assert!(poll!(&mut begin).is_pending());
     let _third = snapshots.ticket();

@@ -50,7 +50,7 @@ impl Ticket {
 
     /// Whether a write to this key must read the whole value that it replaces.
     pub fn needs(&self, key: &Key) -> bool {
-        self.snapshots().iter().any(|snapshot| snapshot.ledger.lock().needs(key))
+        self.snapshots().iter().any(|snapshot| snapshot.coverage.lock().needs(key))
     }
 
     /// Returns guards that keep the ticket's snapshots from being cut. So a write falls on the same side of a cut in
@@ -67,9 +67,9 @@ impl Ticket {
         inclusion: &mut Inclusion,
     ) {
         for snapshot in self.snapshots() {
-            let mut ledger = snapshot.ledger.lock();
-            replaced.clone().for_each(|(key, row)| ledger.save(key, row));
-            if !ledger.is_cut() && replaced.clone().any(|(key, _)| ledger.needs(key)) {
+            let mut coverage = snapshot.coverage.lock();
+            replaced.clone().for_each(|(key, row)| coverage.save(key, row));
+            if !coverage.is_cut() && replaced.clone().any(|(key, _)| coverage.needs(key)) {
                 inclusion.0.push(snapshot.clone());
             }
         }
@@ -78,7 +78,7 @@ impl Ticket {
     /// Aborts the ticket's snapshots, for a change that cannot report the values that it replaces. Their readers are
     /// given `reason`.
     pub fn abort(&self, reason: &'static str) {
-        self.snapshots().iter().for_each(|snapshot| snapshot.ledger.lock().abort(reason));
+        self.snapshots().iter().for_each(|snapshot| snapshot.coverage.lock().abort(reason));
     }
 }
 
@@ -90,6 +90,6 @@ impl Inclusion {
     /// Aborts the snapshots that counted on a write which has failed. The next write to one of its keys may have
     /// saved the failed write's result as the old value.
     pub(crate) fn write_failed(&self) {
-        self.0.iter().for_each(|snapshot| snapshot.ledger.lock().abort("a write failed while it began"));
+        self.0.iter().for_each(|snapshot| snapshot.coverage.lock().abort("a write failed while it began"));
     }
 }

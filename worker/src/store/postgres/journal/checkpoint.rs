@@ -10,7 +10,7 @@ use super::super::pool::{Readers, Writers};
 use super::super::{Session, limit};
 use crate::store::StoreError;
 use crate::store::codec::encode_clock;
-use crate::store::ledger::JournalCheckpoint;
+use crate::store::journal_state::JournalCheckpoint;
 
 /// The number of commits after which a journal checkpoint is due. A restart replays at most about this many journal
 /// rows. It is not lower because a journal checkpoint writes to most partitions, and commits wait for a processor
@@ -81,16 +81,16 @@ pub(crate) async fn run(session: &Session) {
 pub(crate) async fn pass(session: &Session, keep: Retention) -> Result<(), StoreError> {
     let Session { journal, writers, readers, scheduler, .. } = session;
     let mut pruned_below = journal.checkpointing.lock().await;
-    let checkpoint = journal.ledger.lock().checkpoint();
+    let checkpoint = journal.state.lock().checkpoint();
     if let Err(error) = write(writers, &checkpoint).await {
-        journal.ledger.lock().not_checkpointed(checkpoint);
+        journal.state.lock().not_checkpointed(checkpoint);
         return Err(error);
     }
-    journal.ledger.lock().checkpointed(&checkpoint);
+    journal.state.lock().checkpointed(&checkpoint);
     let up_to = last_to_prune(readers, checkpoint.seq, keep).await?;
     let backlog = || {
-        let ledger = journal.ledger.lock();
-        Backlog::urgent(pruning_urgency(ledger.since_checkpoint(), ledger.advances_since_checkpoint()))
+        let state = journal.state.lock();
+        Backlog::urgent(pruning_urgency(state.since_checkpoint(), state.advances_since_checkpoint()))
     };
     loop {
         let step = scheduler.next_step(Job::Journal, 0, backlog).await;

@@ -50,7 +50,7 @@ impl Page {
 }
 
 #[derive(derive_new::new)]
-pub(super) struct Ledger {
+pub(super) struct Coverage {
     /// The partitions that the snapshot covers. Writes to others are ignored, since a frontend also passes
     /// writes on to other frontends' shards.
     partitions: Vec<Partitions>,
@@ -76,7 +76,7 @@ pub(super) struct Ledger {
     memory: MemoryLimits,
 }
 
-impl Ledger {
+impl Coverage {
     pub(super) fn cut(&mut self, numbering: Numbering) {
         self.numbering = numbering;
         self.is_cut = true;

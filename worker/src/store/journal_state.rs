@@ -21,7 +21,7 @@ use super::{CommitBatch, PartitionChange, Write};
 /// The store's record in memory of its journal: the seqs that are allocated, in flight and durable, and each
 /// partition's highest committed ballot with its clock.
 #[derive(Debug)]
-pub(super) struct Ledger {
+pub(super) struct JournalState {
     last_seq: u64,
     /// The highest journal seq that is known to have committed.
     durable_seq: u64,
@@ -80,8 +80,8 @@ pub(super) struct JournalCheckpoint {
     pub(super) partitions: Vec<(PartitionId, Seen)>,
 }
 
-impl Ledger {
-    /// Creates the ledger from the state that [`super::Store::open`] read. `replayed` lists the partitions whose
+impl JournalState {
+    /// Creates the state from the records that [`super::Store::open`] read. `replayed` lists the partitions whose
     /// highest ballot the journal raised after the last journal checkpoint.
     pub(super) fn new(
         last_seq: u64,
@@ -181,8 +181,8 @@ mod tests {
         CommitBatch { rows: seqs.into_iter().map(|seq| row(seq).into()).collect(), ..CommitBatch::default() }
     }
 
-    fn ledger() -> Ledger {
-        Ledger::new(0, 0, vec![Seen::default(); usize::from(PARTITIONS)], BTreeSet::new())
+    fn state() -> JournalState {
+        JournalState::new(0, 0, vec![Seen::default(); usize::from(PARTITIONS)], BTreeSet::new())
     }
 
     fn counter(advances: &[Advance]) -> u64 {
@@ -191,54 +191,54 @@ mod tests {
 
     #[test]
     fn an_advance_is_the_highest_of_a_partitions_rows() {
-        let (seq, advances) = ledger().begin(Seen::sums_of(&batch([3, 9, 5])));
+        let (seq, advances) = state().begin(Seen::sums_of(&batch([3, 9, 5])));
         assert_eq!((seq, advances.len(), counter(&advances)), (1, 1, 9));
     }
 
     #[test]
     fn committed_advances_are_not_recorded_again() {
-        let mut ledger = ledger();
-        let (seq, advances) = ledger.begin(Seen::sums_of(&batch([5])));
-        ledger.committed(seq, &advances);
-        assert_eq!(ledger.begin(Seen::sums_of(&batch([5]))).1, []);
-        assert_eq!(counter(&ledger.begin(Seen::sums_of(&batch([6]))).1), 6);
+        let mut state = state();
+        let (seq, advances) = state.begin(Seen::sums_of(&batch([5])));
+        state.committed(seq, &advances);
+        assert_eq!(state.begin(Seen::sums_of(&batch([5]))).1, []);
+        assert_eq!(counter(&state.begin(Seen::sums_of(&batch([6]))).1), 6);
     }
 
     #[test]
     fn a_commit_relies_on_no_other_that_may_still_abort() {
-        let mut ledger = ledger();
-        let (first, _) = ledger.begin(Seen::sums_of(&batch([5])));
-        let (_, advances) = ledger.begin(Seen::sums_of(&batch([4])));
+        let mut state = state();
+        let (first, _) = state.begin(Seen::sums_of(&batch([5])));
+        let (_, advances) = state.begin(Seen::sums_of(&batch([4])));
         assert_eq!(counter(&advances), 4, "5 is not durable yet");
-        ledger.aborted(first);
+        state.aborted(first);
     }
 
     #[test]
     fn a_checkpoint_stops_below_the_oldest_commit_under_way() {
-        let mut ledger = ledger();
-        let (first, first_advances) = ledger.begin(Seen::sums_of(&batch([1])));
-        let (second, second_advances) = ledger.begin(Seen::sums_of(&batch([2])));
-        ledger.committed(second, &second_advances);
-        let checkpoint = ledger.checkpoint();
+        let mut state = state();
+        let (first, first_advances) = state.begin(Seen::sums_of(&batch([1])));
+        let (second, second_advances) = state.begin(Seen::sums_of(&batch([2])));
+        state.committed(second, &second_advances);
+        let checkpoint = state.checkpoint();
         assert_eq!(
             (checkpoint.seq, checkpoint.partitions.len()),
             (0, 1),
             "more than it stands for does no harm"
         );
-        ledger.checkpointed(&checkpoint);
-        assert_eq!(ledger.since_checkpoint(), 0);
-        ledger.committed(first, &first_advances);
-        assert_eq!((ledger.since_checkpoint(), ledger.checkpoint().seq), (2, 2));
-        assert_eq!(ledger.advances_since_checkpoint(), 1);
+        state.checkpointed(&checkpoint);
+        assert_eq!(state.since_checkpoint(), 0);
+        state.committed(first, &first_advances);
+        assert_eq!((state.since_checkpoint(), state.checkpoint().seq), (2, 2));
+        assert_eq!(state.advances_since_checkpoint(), 1);
     }
 
     #[test]
     fn a_checkpoint_that_failed_is_made_again() {
-        let mut ledger = ledger();
-        let (seq, advances) = ledger.begin(Seen::sums_of(&batch([1])));
-        ledger.committed(seq, &advances);
-        let checkpoint = ledger.checkpoint();
-        ledger.not_checkpointed(checkpoint);
-        assert_eq!(ledger.checkpoint().partitions.len(), 1);
+        let mut state = state();
+        let (seq, advances) = state.begin(Seen::sums_of(&batch([1])));
+        state.committed(seq, &advances);
+        let checkpoint = state.checkpoint();
+        state.not_checkpointed(checkpoint);
+        assert_eq!(state.checkpoint().partitions.len(), 1);
     }
 }
