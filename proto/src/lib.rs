@@ -13,6 +13,7 @@ pub mod jobs;
 pub mod life;
 pub mod listing;
 pub mod peer;
+pub mod scan;
 mod shards;
 pub mod symptom;
 pub mod sync;

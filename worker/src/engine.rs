@@ -58,7 +58,7 @@ pub(crate) use self::replies::ReplyQueue;
 use crate::config::Config;
 use crate::replica::{Answer, Arrival, CommitId, DamageReport, Limits, Membership, Replica, Stats};
 use crate::store::{
-    CommitBatch, CommitOutcome, Counts, DamagedRow, Identity, Listing, Loaded, Page, RowAddress, Store,
+    CommitBatch, CommitOutcome, DamagedRow, Identity, KeyCounts, Listing, Loaded, Page, RowAddress, Store,
     StoreError, Usage,
 };
 
@@ -724,7 +724,7 @@ impl Engine {
         except: std::collections::BTreeSet<RowId>,
         now: tercet_common::UnixMillis,
         is_estimate: bool,
-    ) -> Result<Counts, StoreError> {
+    ) -> Result<KeyCounts, StoreError> {
         let _gate = self.pass()?;
         self.store.check_lock().await?;
         match is_estimate {

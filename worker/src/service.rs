@@ -15,11 +15,12 @@ use futures_util::{FutureExt, Stream, StreamExt, stream};
 use tercet_common::message::COUNT_EXCEPTIONS_MAX;
 use tercet_common::release::TooOld;
 use tercet_common::{
-    Body, Checksum, Content, Database, Databases, KeyHash, PartitionId, Piece, Refusal, ReplicaReply,
-    ReplicaRequest, Row, UnixMillis,
+    Body, Checksum, Content, Databases, KeyHash, PartitionId, Piece, Refusal, ReplicaReply, ReplicaRequest,
+    Row, UnixMillis,
 };
 use tercet_proto::convert::{WireError, database_from_wire, partition_from_wire, request_from_wire};
 use tercet_proto::listing::{filter_of, keys_to_wire};
+use tercet_proto::scan::counts_to_wire;
 use tercet_proto::sync::holes_to_wire;
 use tercet_proto::v1::replica_server::Replica as ReplicaService;
 use tercet_proto::{BATCH_BYTES_TARGET, BATCH_LEN_MAX, life, v1};
@@ -32,9 +33,7 @@ use tracing::debug;
 
 use crate::engine::{Engine, Gaps, Refused, Registration, ReplyQueue};
 use crate::replica::Arrival;
-use crate::store::{
-    Count, Counts, DamagedRow, ListOptions, PieceOf, RowAddress, RowId, ScanOptions, StoreError, row_id,
-};
+use crate::store::{DamagedRow, ListOptions, PieceOf, RowAddress, RowId, ScanOptions, StoreError, row_id};
 
 /// The most rows that one page of a scan may return.
 const SCAN_ROWS_MAX: u32 = 10_000;
@@ -417,17 +416,6 @@ fn scan_from_wire(request: &v1::ScanRequest) -> Result<(RowId, ScanOptions), Sta
         },
     };
     Ok((RowId { partition, hash }, options))
-}
-
-fn counts_to_wire(mut counts: Counts) -> v1::CountReply {
-    let Count { live, expiring, bytes } = counts.remove(&Database::ZERO).unwrap_or_default();
-    let other = |(database, Count { live, expiring, bytes }): (Database, Count)| v1::DatabaseCount {
-        database: database.get().into(),
-        live,
-        expiring,
-        bytes,
-    };
-    v1::CountReply { live, expiring, bytes, others: counts.into_iter().map(other).collect() }
 }
 
 /// The parts of a reply that a page of rows and a page of keys have in common.

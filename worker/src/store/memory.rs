@@ -24,8 +24,8 @@ use tokio::sync::{Notify, oneshot};
 
 use self::durable::{Durable, Work};
 use super::{
-    CommitBatch, CommitOutcome, Conflict, Counts, Damage, DamagedRow, Filling, Identity, ListOptions, Lister,
-    Listing, Loaded, LooseBody, Page, PartitionChange, PartitionRecord, PieceOf, RingRegister, Room,
+    CommitBatch, CommitOutcome, Conflict, Damage, DamagedRow, Filling, Identity, KeyCounts, ListOptions,
+    Lister, Listing, Loaded, LooseBody, Page, PartitionChange, PartitionRecord, PieceOf, RingRegister, Room,
     RowAddress, RowId, ScanOptions, ScrubShare, Store, StoreError, StoreFuture, Stretch, Usage,
 };
 
@@ -514,7 +514,7 @@ impl Store for MemoryStore {
         partitions: Vec<PartitionId>,
         except: BTreeSet<RowId>,
         now: UnixMillis,
-    ) -> StoreFuture<'_, Counts> {
+    ) -> StoreFuture<'_, KeyCounts> {
         self.call(move |data| {
             let wanted = |row: &&Row| {
                 partitions.contains(&row.key.partition())
@@ -523,7 +523,7 @@ impl Store for MemoryStore {
                     && row.content.is_live(now)
                     && !data.durable.flushed(row)
             };
-            let mut counts = Counts::new();
+            let mut counts = KeyCounts::new();
             for row in data.durable.rows.values().filter(wanted) {
                 let count = counts.entry(row.key.database()).or_default();
                 count.live += 1;

@@ -49,6 +49,7 @@ use tercet_common::{
     Ballot, Body, BodyId, Checksum, Content, Database, Databases, Epoch, Key, KeyFilter, KeyHash, ListedKey,
     PartitionId, Piece, Promise, Row, Term, UnixMillis, VectorClock,
 };
+pub use tercet_common::{KeyCount, KeyCounts};
 use tercet_monitoring::symptom::Symptom;
 use tercet_scheduler::Scheduler;
 
@@ -484,17 +485,6 @@ pub struct Conflict {
     pub lower: Row,
 }
 
-/// Key counts for each client database that has live keys.
-pub type Counts = BTreeMap<Database, Count>;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub struct Count {
-    pub live: u64,
-    pub expiring: u64,
-    /// The size of the live keys, as `maxmemory` counts it.
-    pub bytes: u64,
-}
-
 /// A store's resource usage, as far as the worker can see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Usage {
@@ -642,10 +632,10 @@ pub trait Store: Send + Sync + 'static {
         partitions: Vec<PartitionId>,
         except: BTreeSet<RowId>,
         now: UnixMillis,
-    ) -> StoreFuture<'_, Counts>;
+    ) -> StoreFuture<'_, KeyCounts>;
     /// Estimates the live keys of these partitions. Unlike [`Store::count`], it is quick at any load, and
     /// approximate after recent writes.
-    fn estimate_count(&self, partitions: Vec<PartitionId>, now: UnixMillis) -> StoreFuture<'_, Counts> {
+    fn estimate_count(&self, partitions: Vec<PartitionId>, now: UnixMillis) -> StoreFuture<'_, KeyCounts> {
         self.count(partitions, BTreeSet::new(), now)
     }
     /// Applies a repair of one partition as one durable transaction, beside the group commits of [`Store::commit`].

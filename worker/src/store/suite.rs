@@ -17,7 +17,7 @@ use tercet_common::{
 };
 
 use super::{
-    CONFLICTS_MAX, CommitBatch, CommitOutcome, Conflict, Count, Counts, ListOptions, Listed, Loaded,
+    CONFLICTS_MAX, CommitBatch, CommitOutcome, Conflict, KeyCount, KeyCounts, ListOptions, Listed, Loaded,
     LooseBody, Page, PartitionChange, PartitionRecord, PieceOf, RingRegister, RowId, RowOutcome, ScanOptions,
     Store, StoreError, Stretch, Write, body_place, digest_entry, place_of,
 };
@@ -555,7 +555,7 @@ pub(crate) async fn the_count_leaves_out_expired_deleted_and_flushed_keys(fixtur
     let flushes = vec![(here, ballot(5), VectorClock::new())];
     outcomes(&*store, CommitBatch { flushes, ..CommitBatch::default() }).await;
     assert_eq!(count(&PartitionId::all().collect::<Vec<_>>(), 99).await, (2, 1));
-    assert_eq!(store.count(vec![], [].into(), UnixMillis(0)).await, Ok(Counts::new()));
+    assert_eq!(store.count(vec![], [].into(), UnixMillis(0)).await, Ok(KeyCounts::new()));
 }
 
 pub(crate) async fn rows_and_the_register_survive_a_restart(fixture: &dyn Fixture) {
@@ -668,8 +668,8 @@ pub(crate) async fn the_same_bytes_are_a_key_in_each_database(fixture: &dyn Fixt
         assert_eq!(page, within.cloned().collect::<Vec<_>>());
     }
     let counted = store.count(vec![places[0].0], [].into(), UnixMillis(0)).await;
-    let one = Count { live: 1, expiring: 0, bytes: row("k", 0, "in 0").weight() as u64 };
-    assert_eq!(counted, Ok(Counts::from([(numbers[0], one), (numbers[1], one)])), "those of clients");
+    let one = KeyCount { live: 1, expiring: 0, bytes: row("k", 0, "in 0").weight() as u64 };
+    assert_eq!(counted, Ok(KeyCounts::from([(numbers[0], one), (numbers[1], one)])), "those of clients");
     // From the table, whatever was in the log.
     store.close().await;
     store.open().await.unwrap();

@@ -14,9 +14,9 @@ use tercet_common::{
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::store::{
-    CommitBatch, CommitOutcome, Conflict, Count, Counts, Identity, ListOptions, Listed, Listing, Loaded,
-    LooseBody, Page, PartitionChange, PartitionRecord, PieceOf, RingRegister, RowAddress, RowId, RowOutcome,
-    ScanOptions, ScrubShare, Store, StoreError, Stretch, Usage, Write,
+    CommitBatch, CommitOutcome, Conflict, Identity, KeyCount, KeyCounts, ListOptions, Listed, Listing,
+    Loaded, LooseBody, Page, PartitionChange, PartitionRecord, PieceOf, RingRegister, RowAddress, RowId,
+    RowOutcome, ScanOptions, ScrubShare, Store, StoreError, Stretch, Usage, Write,
 };
 
 /// The outcome of the next commit.
@@ -175,13 +175,14 @@ impl Store for ScriptedStore {
         partitions: Vec<PartitionId>,
         _: BTreeSet<RowId>,
         now: UnixMillis,
-    ) -> BoxFuture<'_, Result<Counts, StoreError>> {
+    ) -> BoxFuture<'_, Result<KeyCounts, StoreError>> {
         let state = self.state.lock();
         let live = |slot: &(PartitionId, KeyHash), row: &Row| {
             partitions.contains(&slot.0) && row.content.is_live(now)
         };
         let live = state.rows.iter().filter(|(slot, row)| live(slot, row)).count() as u64;
-        async move { Ok(Counts::from([(Database::ZERO, Count { live, ..Count::default() })])) }.boxed()
+        async move { Ok(KeyCounts::from([(Database::ZERO, KeyCount { live, ..KeyCount::default() })])) }
+            .boxed()
     }
 
     fn keep_register(&self, register: RingRegister) -> BoxFuture<'_, Result<(), StoreError>> {

@@ -4,18 +4,17 @@
 //! never sees ballots being made, quorums being counted or gRPC. The engine is the real one or, in
 //! tests of the gateways, `MemoryEngine`.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-pub use tercet_common::RowId;
 use tercet_common::memory::{Headroom, PoolSizes};
 use tercet_common::{
     Content, DataType, Database, Databases, Key, KeyFilter, ListedKey, PartitionId, Row, UnixMillis,
 };
+pub use tercet_common::{KeyCount, KeyCounts, RowId};
 pub use tercet_core::op::{
     Busy, Change, Found, Loading, Op, OpError, ReadLevel, ReadOp, Update, WriteOp, Written,
 };
@@ -95,18 +94,6 @@ impl Accuracy {
     pub fn confirms_size(self) -> bool {
         matches!(self, Self::Sampled | Self::ExactKeysAndBytes)
     }
-}
-
-/// Key counts for each client database that has keys. Approximate while clients write.
-pub type KeyCounts = BTreeMap<Database, KeyCount>;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, derive_more::AddAssign)]
-pub struct KeyCount {
-    pub live: u64,
-    /// The number of live keys that have an expiry.
-    pub expiring: u64,
-    /// The size of the live keys, as `maxmemory` counts it.
-    pub bytes: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

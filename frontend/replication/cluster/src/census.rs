@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tercet_common::{Database, Databases, UnixMillis};
-use tercet_coordinator::api::{Accuracy, KeyCount, KeyCounts, OpError};
+use tercet_coordinator::api::{Accuracy, KeyCounts, OpError};
+use tercet_proto::scan::{database_counts_from_wire, database_counts_to_wire};
 use tercet_proto::v1::DatabaseCount;
 use tercet_scheduler::Job;
 
@@ -160,18 +161,12 @@ impl Census {
     /// Returns this frontend's last count of keys in wire format, for its successor to pass to
     /// [`Self::inherit`].
     pub(super) fn to_wire(&self) -> Vec<DatabaseCount> {
-        let to_wire = |(database, KeyCount { live, expiring, bytes }): (Database, _)| DatabaseCount {
-            database: database.get().into(),
-            live,
-            expiring,
-            bytes,
-        };
-        self.last().into_iter().flatten().map(to_wire).collect()
+        database_counts_to_wire(self.last().unwrap_or_default())
     }
 
     /// Adopts the previous active frontend's count of keys.
     pub(super) fn inherit(&self, counts: &[DatabaseCount]) {
-        if let Some(counts) = counts.iter().map(count::from_wire).collect() {
+        if let Ok(counts) = database_counts_from_wire(counts) {
             self.record(Counted { counts, writes: 0, basis: Basis::Inherited });
         }
     }
@@ -217,6 +212,8 @@ impl Census {
 
 #[cfg(test)]
 mod tests {
+    use tercet_common::KeyCount;
+
     use super::*;
 
     #[test]

@@ -14,7 +14,7 @@ use tercet_common::sync::{Changes, DigestEntry, PeerProgress};
 use tercet_common::{Body, KeyHash, PartitionId, Piece, Promise, Row, UnixMillis};
 use tercet_worker::Config;
 use tercet_worker::store::{
-    Applicant, CommitBatch, CommitOutcome, Conflict, Counts, Identity, ListOptions, Listing, Loaded,
+    Applicant, CommitBatch, CommitOutcome, Conflict, Identity, KeyCounts, ListOptions, Listing, Loaded,
     LooseBody, MemoryStore, Page, PartitionChange, PieceOf, RingRegister, RowAddress, RowId, SILENCE_MAX,
     ScanOptions, Schema, ScrubShare, SoleStore, Store, StoreError, StoreFuture, Stretch, Usage, Used,
 };
@@ -144,7 +144,7 @@ impl Store for RemoteStore {
         fn read(keys: Vec<(PartitionId, KeyHash)>) -> Vec<Option<Row>>;
         fn scan(from: RowId, options: ScanOptions) -> Page;
         fn list(from: RowId, options: ListOptions) -> Listing;
-        fn count(partitions: Vec<PartitionId>, except: BTreeSet<RowId>, now: UnixMillis) -> Counts;
+        fn count(partitions: Vec<PartitionId>, except: BTreeSet<RowId>, now: UnixMillis) -> KeyCounts;
         fn digest(partition: PartitionId, from: KeyHash, limit: usize) -> Stretch;
         fn look(partition: PartitionId, hashes: Vec<KeyHash>) -> Vec<DigestEntry>;
         fn changes(since: u64, limit: usize) -> Changes;

@@ -18,7 +18,7 @@ use tokio_postgres::{Client, SimpleQueryMessage};
 
 use super::super::memo::{Sums, Tally};
 use super::super::size::size;
-use super::super::{Count, Counts, StoreError};
+use super::super::{KeyCount, KeyCounts, StoreError};
 use super::Session;
 use super::columns::{HashColumn, database_at, partition_id, smallint, unsigned};
 use super::connect::within;
@@ -135,7 +135,7 @@ pub(super) async fn count(
     partitions: &[PartitionId],
     except: &BTreeSet<RowId>,
     now: UnixMillis,
-) -> Result<Counts, StoreError> {
+) -> Result<KeyCounts, StoreError> {
     count_sample(session, partitions, except, Recount::new(now, 1, None)).await
 }
 
@@ -143,7 +143,7 @@ pub(super) async fn estimate(
     session: &Session,
     partitions: &[PartitionId],
     now: UnixMillis,
-) -> Result<Counts, StoreError> {
+) -> Result<KeyCounts, StoreError> {
     let logged: usize = {
         let memtable = session.redo.memtable();
         partitions.iter().map(|id| memtable.len_of(*id)).sum()
@@ -158,7 +158,7 @@ async fn count_sample(
     partitions: &[PartitionId],
     except: &BTreeSet<RowId>,
     mut recount: Recount,
-) -> Result<Counts, StoreError> {
+) -> Result<KeyCounts, StoreError> {
     let mut total = Total::default();
     let (now, over, step) = (recount.now, UnixMillis::latest_over(recount.now), recount.step as usize);
     let read_at = {
@@ -210,10 +210,10 @@ impl Total {
         }
     }
 
-    fn counts(self) -> Counts {
+    fn counts(self) -> KeyCounts {
         let count = |(database, sums): (Database, Sums)| {
             let [live, expiring, bytes] = sums.map(|sum| sum.max(0).cast_unsigned());
-            (live > 0).then_some((database, Count { live, expiring: expiring.min(live), bytes }))
+            (live > 0).then_some((database, KeyCount { live, expiring: expiring.min(live), bytes }))
         };
         self.0.into_iter().filter_map(count).collect()
     }

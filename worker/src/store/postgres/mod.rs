@@ -103,7 +103,7 @@ use self::server::Server;
 use super::journal_state::JournalState;
 use super::memo::{Memo, Moment};
 use super::{
-    CommitBatch, CommitOutcome, Conflict, Counts, ListOptions, Listing, Loaded, LooseBody, Page,
+    CommitBatch, CommitOutcome, Conflict, KeyCounts, ListOptions, Listing, Loaded, LooseBody, Page,
     PartitionChange, PieceOf, RingRegister, RowAddress, RowId, ScanOptions, ScrubShare, Store, StoreError,
     StoreFuture, Stretch, Usage,
 };
@@ -566,11 +566,11 @@ impl Store for PostgresStore {
         partitions: Vec<PartitionId>,
         except: BTreeSet<RowId>,
         now: UnixMillis,
-    ) -> StoreFuture<'_, Counts> {
+    ) -> StoreFuture<'_, KeyCounts> {
         self.call(move |session| async move { count::count(&session, &partitions, &except, now).await })
     }
 
-    fn estimate_count(&self, partitions: Vec<PartitionId>, now: UnixMillis) -> StoreFuture<'_, Counts> {
+    fn estimate_count(&self, partitions: Vec<PartitionId>, now: UnixMillis) -> StoreFuture<'_, KeyCounts> {
         self.call(move |session| async move { count::estimate(&session, &partitions, now).await })
     }
 

@@ -1175,7 +1175,7 @@ async fn an_estimate_includes_the_redo_log_and_folding_changes_no_count() {
     let store = opened(&database).await;
     let rows = |keys: std::ops::Range<u32>, seq| keys.map(move |n| row(&format!("k{n}"), seq, "v"));
     let all = || tercet_common::PartitionId::all().collect();
-    let live = |counts: super::Counts| counts.values().map(|count| count.live).sum::<u64>();
+    let live = |counts: super::KeyCounts| counts.values().map(|count| count.live).sum::<u64>();
     store.commit(batch(rows(0..100, 1))).await;
     admin.batch_execute(HOLD_THE_TABLE_BACK).await.unwrap();
     log(&store, rows(50..170, 2)).await;

@@ -13,6 +13,7 @@ use tercet_coordinator::api::{Accuracy, KeyCount, KeyCounts, OpError, RowId};
 use tercet_core::WorkerIx;
 use tercet_core::transactions::{KeyState, LoggedKey};
 use tercet_links::link::Link;
+use tercet_proto::scan::counts_from_wire;
 use tercet_proto::v1;
 use tercet_scheduler::Job;
 
@@ -239,14 +240,7 @@ async fn count_at(link: &Link, request: v1::CountRequest, timeout: Duration) -> 
     let mut client = link.client()?;
     let call = client.count(link.authorize(request));
     let reply = tokio::time::timeout(timeout, call).await.ok()?.ok()?.into_inner();
-    let zero = (Database::ZERO, KeyCount { live: reply.live, expiring: reply.expiring, bytes: reply.bytes });
-    let others = reply.others.iter().map(from_wire).collect::<Option<Vec<_>>>()?;
-    Some(std::iter::once(zero).filter(|(_, count)| count.live > 0).chain(others).collect())
-}
-
-pub(crate) fn from_wire(count: &v1::DatabaseCount) -> Option<(Database, KeyCount)> {
-    let database = tercet_proto::convert::database_from_wire(count.database).ok()?;
-    Some((database, KeyCount { live: count.live, expiring: count.expiring, bytes: count.bytes }))
+    counts_from_wire(&reply).ok()
 }
 
 #[cfg(test)]

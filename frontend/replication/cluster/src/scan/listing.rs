@@ -11,11 +11,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
-use tercet_common::{Database, KeyFilter, ListedKey, PartitionId, Row, UnixMillis};
+use tercet_common::{Database, KeyFilter, ListedKey, PartitionId, UnixMillis};
 use tercet_coordinator::api::{Busy, KeyPage, OpError, RowId};
 use tercet_coordinator::pools::Pool;
 use tercet_core::transactions::{Changes, Selection, Unapplied};
-use tercet_proto::listing::{keys_from_wire, with_filter};
+use tercet_proto::listing::with_filter;
+use tercet_proto::scan::Scanned;
 use tercet_proto::v1;
 use tercet_ring::quorum::majority;
 use tercet_ring::ring_config::Assignment;
@@ -120,12 +121,12 @@ pub(super) async fn at_workers(
     let (from, partitions) = pages::rest_of(scans.context.partitions, from);
     let request = with_filter(pages::request(from, partitions, limit), filter);
     let request = v1::ScanRequest { live_at_ms: Some(now.0), ..request };
-    let decode = |reply| worker_page(reply, filter);
+    let read_page = |reply| worker_page(reply, filter);
     let ask = |asked, hedge_after| Plan { partitions, asked, hedge_after, grace: Duration::ZERO };
     let available = ring.available(partitions)?;
     let turn = TURN.fetch_add(1, Ordering::Relaxed);
     let few = pages::few(&ring, partitions, available.clone(), turn);
-    let mut pages = ring.gather(ask(few, scans.context.config.replica_timeout), &request, decode).await?;
+    let mut pages = ring.gather(ask(few, scans.context.config.replica_timeout), &request, read_page).await?;
     let assignment = |id| ring.config.assignment(id);
     let mut merged = overlay.apply(merge(pages.clone(), assignment), limit);
     if merged.in_doubt.len() > IN_DOUBT_MAX + overlay.in_doubt_max() {
@@ -137,7 +138,7 @@ pub(super) async fn at_workers(
                 scans.context.config.replica_timeout,
                 pages::ask(ring.links[ix].clone(), request.clone()),
             );
-            async move { Some((ix, page.await.ok()?.and_then(decode).ok()?)) }
+            async move { Some((ix, page.await.ok()?.and_then(read_page).ok()?)) }
         });
         pages.extend(join_all(others).await.into_iter().flatten());
         merged = overlay.apply(merge(pages, assignment), limit);
@@ -174,14 +175,12 @@ struct WorkerPage {
     next: Option<RowId>,
 }
 
-fn worker_page(reply: v1::ScanReply, filter: &KeyFilter) -> Result<WorkerPage, String> {
+fn worker_page(reply: Scanned, filter: &KeyFilter) -> Result<WorkerPage, String> {
     let keys = reply.keys.ok_or("the worker has listed no keys")?;
-    let keys = keys_from_wire(keys, filter.database).map_err(|e| e.to_string())?;
-    let damaged = reply.damaged.into_iter().filter_map(|row| Row::try_from(row).ok());
-    let damaged = damaged.filter(|row| row.key.database() == filter.database);
+    let damaged = reply.damaged.into_iter().filter(|row| row.key.database() == filter.database);
     let damaged =
         damaged.filter_map(|row| ListedKey::of(&row, (row.key.partition(), row.key.hash()))).collect();
-    Ok(WorkerPage { keys, damaged, next: reply.next.map(pages::position).transpose()? })
+    Ok(WorkerPage { keys, damaged, next: reply.next })
 }
 
 /// The merged pages of one range.

@@ -24,6 +24,7 @@ use tercet_common::{Ballot, Database, Row, UnixMillis};
 use tercet_coordinator::api::{Coordinator, OpError, RowId, ScanFilter, ScanPage, WorkerReadError};
 use tercet_coordinator::databases::copies::may_have_value;
 use tercet_core::op::ReadLevel;
+use tercet_proto::scan::Scanned;
 use tercet_proto::v1;
 use tercet_ring::Partitions;
 
@@ -197,12 +198,11 @@ fn merge(pages: Vec<ScanPage>, filter: ScanFilter, now: UnixMillis) -> ScanPage 
     ScanPage { rows: newest.into_values().filter(wanted).collect(), next }
 }
 
-/// Decodes a worker's reply to a scan, and fails if a row does not match its checksum. Rows that the worker reports as
+/// Returns the rows of a worker's reply, and fails if a row does not match its checksum. Rows that the worker reports as
 /// damaged come as quarantined values at ballot zero, so that a flush deletes their keys.
-fn page(reply: v1::ScanReply) -> Result<ScanPage, String> {
-    let (has_damage, next) = (!reply.damaged.is_empty(), reply.next.map(pages::position).transpose()?);
-    let rows = reply.rows.into_iter().chain(reply.damaged).map(Row::try_from);
-    let mut rows = rows.collect::<Result<Vec<_>, _>>().map_err(|e| e.to_string())?;
+fn page(Scanned { mut rows, damaged, next, .. }: Scanned) -> Result<ScanPage, String> {
+    let has_damage = !damaged.is_empty();
+    rows.extend(damaged);
     if rows.iter().any(Row::is_damaged) {
         return Err("a copy fails its checksum".to_owned());
     }

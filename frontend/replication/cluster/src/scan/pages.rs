@@ -9,12 +9,11 @@ use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use tercet_common::Ballot;
 use tercet_common::damage::{Flaw, Holes, Tally, Vote};
-use tercet_common::{Ballot, PartitionId};
 use tercet_coordinator::api::{OpError, RowId};
 use tercet_links::link::Link;
-use tercet_proto::convert::{WireError, partition_from_wire};
-use tercet_proto::sync::holes_from_wire;
+use tercet_proto::scan::{Scanned, scanned_from_wire};
 use tercet_proto::v1;
 use tercet_ring::quorum::majority;
 use tercet_ring::{Assignment, Partitions};
@@ -49,18 +48,18 @@ impl RingState {
     }
 
     /// Sends a scan request to the planned workers, and to more if needed, until the answers
-    /// include a quorum of every partition and of every hole. Returns each decoded page with its
+    /// include a quorum of every partition and of every hole. Returns each page as `read` gives it, with its
     /// worker's position among the members.
     pub(super) async fn gather<T>(
         &self,
         plan: Plan,
         request: &v1::ScanRequest,
-        decode: impl Fn(v1::ScanReply) -> Result<T, String>,
+        read: impl Fn(Scanned) -> Result<T, String>,
     ) -> Result<Vec<(usize, T)>, OpError> {
         let Plan { partitions, mut asked, hedge_after, grace } = plan;
         let ask = |ix: usize| {
-            let (reply, decode) = (ask(self.links[ix].clone(), request.clone()), &decode);
-            async move { (ix, reply.await.and_then(|reply| Ok((holes_of(&reply)?, decode(reply)?)))) }
+            let (reply, read) = (ask(self.links[ix].clone(), request.clone()), &read);
+            async move { (ix, reply.await.and_then(|reply| Ok((reply.holes.clone(), read(reply)?)))) }
         };
         let mut calls: FuturesUnordered<_> = asked.iter().copied().map(&ask).collect();
         let mut answered = vec![false; self.links.len()];
@@ -129,12 +128,6 @@ pub(super) fn is_quorum(row: &Assignment, counts: impl Fn(usize) -> bool) -> boo
     has_majority(&row.replicas) && row.next.as_deref().is_none_or(has_majority)
 }
 
-fn holes_of(reply: &v1::ScanReply) -> Result<Vec<(PartitionId, Holes)>, String> {
-    let decode =
-        |wire: &v1::ScanHoles| Ok((partition_from_wire(wire.partition)?, holes_from_wire(&wire.ranges)?));
-    reply.holes.iter().map(decode).collect::<Result<_, WireError>>().map_err(|error| error.to_string())
-}
-
 /// Returns whether, wherever a replica of this partition has a hole (a range in which it may have
 /// lost rows), a majority of the replicas has answered and can vouch for the keys.
 fn covers_holes(row: &Assignment, answered: &[bool], holes: &[(usize, Holes)]) -> bool {
@@ -183,11 +176,13 @@ pub(super) fn few(
     workers
 }
 
-pub(super) async fn ask(link: Arc<Link>, request: v1::ScanRequest) -> Result<v1::ScanReply, String> {
+pub(super) async fn ask(link: Arc<Link>, request: v1::ScanRequest) -> Result<Scanned, String> {
+    let database = request.first_database;
     let mut client = link.client().ok_or_else(|| "the worker is not connected".to_owned())?;
     let call = client.scan(link.authorize(request));
     let reply = tokio::time::timeout(PAGE_TIMEOUT, call).await.map_err(|_| "no answer in time".to_owned())?;
-    Ok(reply.map_err(|status| status.message().to_owned())?.into_inner())
+    let reply = reply.map_err(|status| status.message().to_owned())?.into_inner();
+    scanned_from_wire(reply, database).map_err(|error| error.to_string())
 }
 
 /// Returns the first position in the shard at or after `from`, and the shard's partitions from that
@@ -207,10 +202,6 @@ pub(super) fn request(from: RowId, partitions: Partitions, limit: usize) -> v1::
         limit: u32::try_from(limit.max(1)).unwrap_or(u32::MAX),
         ..v1::ScanRequest::default()
     }
-}
-
-pub(super) fn position(wire: v1::ScanPosition) -> Result<RowId, String> {
-    RowId::try_from(wire).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Database, PartitionId, UnixMillis};
 use tercet_coordinator::api::{CurrentPage, OpError, RowId, ScanPage};
 use tercet_core::transactions::{Changes, Selection, Unapplied};
+use tercet_proto::scan::Scanned;
 use tercet_proto::v1;
 use tercet_ring::{Assignment, Partitions};
 
@@ -62,11 +63,11 @@ pub(crate) async fn current_rows(
 struct WorkerPage {
     page: ScanPage,
     /// The partitions in which the worker may have lost writes. Its rows of those count for no quorum.
-    holed: Vec<u32>,
+    holed: Vec<PartitionId>,
 }
 
-fn worker_page(reply: v1::ScanReply) -> Result<WorkerPage, String> {
-    let holed = reply.holes.iter().map(|holes| holes.partition).collect();
+fn worker_page(reply: Scanned) -> Result<WorkerPage, String> {
+    let holed = reply.holes.iter().map(|(partition, _)| *partition).collect();
     Ok(WorkerPage { page: super::page(reply)?, holed })
 }
 
@@ -84,7 +85,7 @@ fn merge<'a>(
         Vec::from_iter(logged.keys.into_iter().map(|logged| (logged.id, None, logged.key, None)));
     for (worker, WorkerPage { page, holed }) in pages {
         copies.extend(page.rows.into_iter().map(|row| {
-            let voter = (!holed.contains(&row.key.partition().get().into())).then_some(worker);
+            let voter = (!holed.contains(&row.key.partition())).then_some(worker);
             (RowId::of(&row.key), voter, row.key.clone(), Some(row))
         }));
     }
@@ -142,7 +143,7 @@ mod tests {
         let logged = || Unapplied { keys: vec![LoggedKey::new(key.clone(), &row(2).content)], next: None };
         let holed = |copy| {
             let (worker, page) = page(copy);
-            (worker, WorkerPage { holed: vec![key.partition().get().into()], ..page })
+            (worker, WorkerPage { holed: vec![key.partition()], ..page })
         };
         for (pages, logged) in [
             (vec![page(&(0, 1))], Unapplied::default()),

@@ -66,7 +66,7 @@ async fn an_estimate_samples_a_backlog_and_leaves_later_counts_exact() {
     let store = opened(&database).await;
     store.commit(batch((0..10_000).map(|n| expiring(&format!("{{t}}{n}"), 1, n)))).await;
     let all = || PartitionId::all().collect();
-    let live = |counts: super::super::Counts| counts.values().map(|count| count.live).sum::<u64>();
+    let live = |counts: super::super::KeyCounts| counts.values().map(|count| count.live).sum::<u64>();
     for (now, error_max) in [(100, 0), (7_000, 200), (10_000, 0)] {
         let expected = 10_000 - now as u64;
         let estimate = live(store.estimate_count(all(), UnixMillis(now)).await.unwrap());

@@ -4,7 +4,7 @@ use rand::{RngExt, SeedableRng};
 use tercet_common::{Databases, KeyFilter, PartitionId};
 
 use super::super::super::memo::{EXCERPT_KEY_BYTES_MAX, EXCERPT_ROWS_MAX, Filter};
-use super::super::super::{Counts, Listed};
+use super::super::super::{KeyCounts, Listed};
 use super::*;
 
 fn row_in(database: u16, name: &str, seq: u64) -> Row {
@@ -26,7 +26,7 @@ async fn answers(
     database: u16,
     now: i64,
     limit: usize,
-) -> (Counts, Vec<Listed>, Vec<Row>, Vec<Row>) {
+) -> (KeyCounts, Vec<Listed>, Vec<Row>, Vec<Row>) {
     let database = Database::new(database).unwrap();
     let filter = KeyFilter { database, ..KeyFilter::default() };
     let scan = ScanOptions { limit, with_data: false, databases: database.into(), ..suite::everything() };
