@@ -8,7 +8,7 @@ use tercet_ring::RingConfig;
 use crate::convert::WireError;
 use crate::v1;
 
-/// The invalid id of the last member of a resharded configuration, which is part of stored format 6. Release 0.7.0
+/// The invalid id of the last member of a resharded configuration, which is part of stored format 6. Release 0.8.0
 /// demands that member. It stays after a merge, because a worker that dropped the record of the last resharding could
 /// never vote for the proposal.
 pub(crate) const NOTICE: &str = "this cluster has had shards, which need a newer release of Tercet";
@@ -22,10 +22,6 @@ pub(crate) fn insert_notice(wire: &mut v1::RingConfiguration) {
 pub(crate) fn take_notice(wire: &mut v1::RingConfiguration) -> Option<()> {
     wire.resharding.map_or(Some(()), |_| wire.members.pop_if(|member| member.id == NOTICE).map(drop))
 }
-
-/// The value of `HeartbeatRequest.features`. A frontend of release 0.7.0 uses all that a worker can do only if it
-/// hears this.
-pub const FEATURES: u32 = 12;
 
 /// Decodes a worker's ring register as the first builds of release 0.1.0 stored it. They had no ring changes, and kept
 /// just one configuration.

@@ -179,7 +179,6 @@ pub(crate) fn first_beat(config: &Config, address: String) -> v1::HeartbeatReque
         virtual_nodes: config.virtual_nodes,
         version: config.version.to_owned(),
         frontends: u32::try_from(config.frontends.len()).unwrap_or(u32::MAX),
-        features: tercet_proto::earlier::FEATURES,
         is_newcomer: true,
         ..Default::default()
     }

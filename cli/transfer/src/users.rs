@@ -145,10 +145,6 @@ impl Dialect {
             rules.extend((database != b"all").then(|| [b"db=", database].concat()));
             return Ok(());
         }
-        // A new user has all databases, and a cluster of release 0.7 does not know this rule.
-        if rule == b"alldbs" && !rules.iter().any(|rule| rule.starts_with(b"db=") || rule == b"resetdbs") {
-            return Ok(());
-        }
         let [sign @ (b'+' | b'-'), name @ ..] = rule else {
             rules.push(rule.to_vec());
             return Ok(());
@@ -199,9 +195,9 @@ mod tests {
     #[test]
     fn only_rules_that_can_have_no_effect_are_left_out() {
         for (rules, expected) in [
-            ("on +@all -vadd -@array alldbs $all", "on, +@all, -vadd, -@array / "),
+            ("on +@all -vadd -@array alldbs $all", "on, +@all, -vadd, -@array, alldbs / "),
             ("+@all -cl.throttle +new -client|new +@new", "+@all / -cl.throttle, +new, -client|new, +@new"),
-            ("+get (~a) alldbs +set -new) (+new)", "+get, (~a) +set), () / -new, +new"),
+            ("+get (~a) alldbs +set -new) (+new)", "+get, (~a) alldbs +set), () / -new, +new"),
             ("+@all -@new", "Tercet cannot tell what its rule -@new forbids"),
             ("+@all -get|secret", "Tercet cannot tell what its rule -get|secret forbids"),
             ("db=0,2 +@all", "db=0,2, +@all / "),

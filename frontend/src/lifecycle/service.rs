@@ -171,7 +171,7 @@ mod tests {
     #[tokio::test]
     async fn a_starting_frontend_gives_no_empty_report() {
         let (shared, _reports) = Shared::new(Arc::new(Config::new(Vec::new())));
-        let (cluster_id, program_version) = (shared.config.cluster_id.clone(), "0.7.0".to_owned());
+        let (cluster_id, program_version) = (shared.config.cluster_id.clone(), "0.8.0".to_owned());
         let report = Some(Report { cluster_id, program_version, ..Report::default() });
         // The caller knows a report of the process that had this address before.
         let polled = Service(shared).poll(Request::new(PollRequest { report, known_version: 7 })).await;

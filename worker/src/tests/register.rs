@@ -176,7 +176,7 @@ async fn a_frontend_of_a_release_before_0_7_0_is_refused_even_by_a_cluster_witho
     ];
     for error in errors.map(Option::unwrap) {
         assert_eq!(error.code(), Code::FailedPrecondition);
-        assert!(error.message().ends_with("to 0.7.0 first"), "{error}");
+        assert!(error.message().ends_with("to 0.8.0 first"), "{error}");
     }
     assert_eq!(decide(&worker, "one", &Ask::default()).await.unwrap(), RegisterState::default());
     worker.stop().await.unwrap();

@@ -114,7 +114,7 @@ pub(super) fn is_chosen(
     } else if source.slots().is_sharded() || cluster.slots().is_sharded() {
         "one of the two has several shards (`tercet shards 1` joins them)"
     } else if is_too_old(source)? || is_too_old(cluster)? {
-        "one of the two runs a release before 0.7.0"
+        "one of the two runs a release before 0.8.0"
     } else if is_site {
         return Ok(true);
     } else if status.is_none() || probe(source).is_err_and(|error| error.is::<Refusal>()) {

@@ -8,7 +8,6 @@
 //! `socket` deals with clients that do not read their replies.
 
 pub mod connection;
-mod earlier;
 pub mod handover;
 pub mod output;
 mod push;

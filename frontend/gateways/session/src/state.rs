@@ -75,9 +75,6 @@ pub struct SyncOptions {
     pub accepts_mark: bool,
     pub file_only: bool,
     pub functions_only: bool,
-    /// Whether the follower has asked for the stream of release 0.5. Only its PSYNC is refused, because an importer of
-    /// release 0.7.0 tests its rights with the same option.
-    pub is_tercet: bool,
     /// Whether the follower has named a capability that only Redis 8 and later have.
     pub is_redis_8: bool,
     /// Whether the follower is Valkey 9.1 or later, if it has named its version. Only Valkey 8 and later do.

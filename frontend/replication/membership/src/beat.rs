@@ -331,13 +331,13 @@ mod tests {
 
     #[test]
     fn only_workers_within_the_upgrade_window_are_taken() {
-        for version in ["0.7.0", "0.7.0+1a2b3c4", "0.10.0"] {
+        for version in ["0.8.0", "0.8.0+1a2b3c4", "0.10.0"] {
             Beat::from_wire(v1::HeartbeatRequest { version: version.to_owned(), ..message() }, "tercet")
                 .unwrap();
         }
-        let refusal = error(|m| m.version = "0.6.0+1a2b3c4".to_owned()).to_string();
+        let refusal = error(|m| m.version = "0.7.0+1a2b3c4".to_owned()).to_string();
         assert!(
-            refusal.starts_with("worker `w1` is too old") && refusal.ends_with("to 0.7.0 first"),
+            refusal.starts_with("worker `w1` is too old") && refusal.ends_with("to 0.8.0 first"),
             "{refusal}"
         );
     }

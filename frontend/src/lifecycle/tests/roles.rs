@@ -363,14 +363,14 @@ async fn only_frontends_within_the_upgrade_window_are_answered() {
         let report = Some(Report { cluster_id, program_version, name: "f2".to_owned(), ..Report::default() });
         peer.client().poll(PollRequest { report, known_version: 0 }).await
     };
-    for version in ["", "0.2.0+1a2b3c4", "0.6.0+1a2b3c4"] {
+    for version in ["", "0.2.0+1a2b3c4", "0.7.0+1a2b3c4"] {
         let refusal = poll(version).await.unwrap_err();
         assert!(
-            refusal.message().starts_with("frontend `f2` is too old: releases before 0.7.0"),
+            refusal.message().starts_with("frontend `f2` is too old: releases before 0.8.0"),
             "{refusal}"
         );
     }
-    poll("0.7.0+1a2b3c4").await.unwrap();
+    poll("0.8.0+1a2b3c4").await.unwrap();
 }
 
 #[tokio::test]

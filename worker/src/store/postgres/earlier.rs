@@ -49,6 +49,7 @@ const FILE: &str = "SELECT f.root FROM (SELECT body AS root, \
 
 /// The condition that a row of `pg_stat_activity` is a connection of a worker of release 0.7 or earlier, which takes no
 /// lock to mark it. Such a connection has a worker's name or, if a pooler has replaced that, is writing the journal.
+/// It may outlive its process, and must not commit after an upgraded worker has read the database.
 pub(super) const IS_UNMARKED_WORKER: &str = "application_name ~ '^tercet [0-9a-f]{16} ' \
      OR usename = current_user AND pid IN (SELECT pid FROM pg_locks \
        WHERE relation = to_regclass('tercet.journal') AND mode = 'RowExclusiveLock')";

@@ -20,7 +20,6 @@ use tercet_session::routing::client_hints::ClientHints;
 use tercet_session::{ReplyMode, Session, SyncOptions, Version};
 
 use super::Subscriptions;
-use crate::earlier::OPEN_PATTERN_BIT;
 
 /// The modes of CLIENT REPLY. A saved session stores an index into this array, as it does for
 /// [`TRACKING_MODES`], so the order must not change.
@@ -95,8 +94,7 @@ struct SavedSyncOptions {
     file_only: bool,
     #[prost(bool, tag = "3")]
     functions_only: bool,
-    #[prost(bool, tag = "4")]
-    is_tercet: bool,
+    // The tag 4 was in use, and must not get another meaning.
     #[prost(bool, tag = "5")]
     is_redis_8: bool,
     #[prost(uint32, tag = "6")]
@@ -120,7 +118,6 @@ impl SavedSyncOptions {
             accepts_mark,
             file_only,
             functions_only,
-            is_tercet,
             is_redis_8,
             is_valkey_9_1,
             listening_port,
@@ -131,7 +128,6 @@ impl SavedSyncOptions {
             accepts_mark: *accepts_mark,
             file_only: *file_only,
             functions_only: *functions_only,
-            is_tercet: *is_tercet,
             is_redis_8: *is_redis_8,
             is_valkey_9_1: *is_valkey_9_1,
             listening_port: u32::from(*listening_port),
@@ -150,7 +146,6 @@ impl SavedSyncOptions {
             accepts_mark: self.accepts_mark,
             file_only: self.file_only,
             functions_only: self.functions_only,
-            is_tercet: self.is_tercet,
             is_redis_8: self.is_redis_8,
             is_valkey_9_1: self.is_valkey_9_1,
             listening_port: u16::try_from(self.listening_port).ok()?,
@@ -263,8 +258,6 @@ impl SavedSession {
         if !subscriptions.is_empty() {
             let mut names = Vec::new();
             for (name, kinds) in &subscriptions {
-                let is_open_pattern = kinds & OPEN_PATTERN_BIT != 0 && client.inbox.is_at_sentinel;
-                let kinds = if is_open_pattern { kinds | bit(Kind::Pattern) } else { *kinds };
                 for kind in Kind::ALL.into_iter().filter(|kind| kinds & bit(*kind) != 0) {
                     may_stay_subscribed(gateway, &client, &session.account, kind, name).then_some(())?;
                     names.push((kind, name));

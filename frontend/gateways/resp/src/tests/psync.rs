@@ -82,7 +82,7 @@ async fn a_follower_is_told_if_its_file_cannot_be_made() {
 async fn a_request_for_the_stream_of_release_0_5_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let server = source(dir.path()).await;
-    let script = "REPLCONF capa eof capa tercet => OK \n PSYNC ? -1 => -ERR the importer or its second site is too old…";
+    let script = "REPLCONF capa eof capa tercet => -ERR the importer or its second site is too old…";
     server.connect().play(script).await;
 }
 
@@ -97,7 +97,6 @@ async fn the_options_of_replconf_move_with_their_connection() {
         accepts_mark: true,
         file_only: true,
         functions_only: true,
-        is_tercet: true,
         is_redis_8: true,
         is_valkey_9_1: Some(false),
         listening_port: 6380,
@@ -107,9 +106,7 @@ async fn the_options_of_replconf_move_with_their_connection() {
     let saved = SavedSession::from_bytes(&SavedSession::of(&before, gateway).to_bytes()).unwrap();
     saved.restore(&mut after, Subscriptions::new(), gateway).await.unwrap();
     let moved = &after.sync;
-    assert!(
-        moved.accepts_mark && moved.file_only && moved.functions_only && moved.is_tercet && moved.is_redis_8
-    );
+    assert!(moved.accepts_mark && moved.file_only && moved.functions_only && moved.is_redis_8);
     assert_eq!(moved.listening_port, 6380);
     assert_eq!(moved.announced_host.as_deref(), Some("replica.internal"));
     assert_eq!(moved.site, before.sync.site);

@@ -138,16 +138,14 @@ async fn a_client_without_a_login_may_have_only_a_few_short_patterns() {
 }
 
 #[tokio::test]
-async fn a_pattern_without_a_login_is_restored_from_the_present_form_and_from_that_of_release_0_7() {
+async fn a_pattern_without_a_login_is_restored() {
     let server = with_password(true);
     let gateway = &server.gateway;
-    for kinds in [2, 8] {
-        let registration = gateway.clients.enter(Peer { port: Port::Sentinel, ..Peer::default() });
-        let mut session = Session::new(registration.client.clone(), gateway);
-        let saved = SavedSession::of(&session, gateway);
-        saved.restore(&mut session, [("*".into(), kinds)].into_iter().collect(), gateway).await.unwrap();
-        assert_eq!(Vec::from_iter(subscriptions(&session)), [("*".into(), 2)]);
-    }
+    let registration = gateway.clients.enter(Peer { port: Port::Sentinel, ..Peer::default() });
+    let mut session = Session::new(registration.client.clone(), gateway);
+    let saved = SavedSession::of(&session, gateway);
+    saved.restore(&mut session, [("*".into(), 2)].into_iter().collect(), gateway).await.unwrap();
+    assert_eq!(Vec::from_iter(subscriptions(&session)), [("*".into(), 2)]);
 }
 
 #[tokio::test]

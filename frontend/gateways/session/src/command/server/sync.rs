@@ -98,10 +98,6 @@ fn psync(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Co
         let request = SiteRequest::new(hello, host, config.copy_page_keys_max).ok_or(CommandError::SYNTAX)?;
         let (link, download) = source.attach_site(site, request)?;
         (link, download)
-    } else if options.is_tercet {
-        return Err(CommandError::text(
-            "ERR the importer or its second site is too old: upgrade both to 0.7.0 or later",
-        ));
     } else {
         let (follower, download) = source.attach(Request {
             features,
@@ -128,7 +124,12 @@ fn configure(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending
         let (name, value) = (args.next_bytes()?, args.next_bytes()?);
         match (&name.to_ascii_lowercase()[..], &value.to_ascii_lowercase()[..]) {
             (b"capa", b"eof") => options.accepts_mark = true,
-            (b"capa", b"tercet") => options.is_tercet = true,
+            // Such an importer expects another stream than that of Redis.
+            (b"capa", b"tercet") => {
+                return Err(CommandError::text(
+                    "ERR the importer or its second site is too old: upgrade both to 0.8.0 or later",
+                ));
+            }
             (b"capa", b"rdb-channel-repl") => options.is_redis_8 = true,
             (b"listening-port", port) => {
                 options.listening_port =

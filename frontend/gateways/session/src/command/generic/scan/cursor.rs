@@ -16,7 +16,8 @@ const PREFIX_BITS: u32 = 20;
 /// The number of trailing bits of a key hash that a cursor does not hold.
 pub(super) const TAIL_BITS: u32 = 128 - PREFIX_BITS;
 
-/// The bits that are set in every cursor but 0. Frontends of release 0.7.0 demand them.
+/// The bits that are set in every cursor but 0. They mean nothing, but the layout must stay, since a client may bring a
+/// cursor from before an upgrade.
 const MARK: u64 = 0xff0;
 const BITS_BELOW_MARK: u32 = 4;
 const MASK_BELOW_MARK: u64 = (1 << BITS_BELOW_MARK) - 1;
