@@ -166,11 +166,6 @@ impl Frontend {
         Ok(Self { addresses, membership: embedded, shared, tasks, shutdown })
     }
 
-    /// Shows for a while, as a condition with this cause, that the only database has lost acknowledged writes.
-    pub fn report_loss(&self, cause: String) {
-        self.shared.loss.get_or_init(|| cause);
-    }
-
     /// Returns a future that completes once this frontend runs its clients' commands itself.
     pub fn active(&self) -> BoxFuture<'static, ()> {
         self.shared.clone().active().boxed()

@@ -2,7 +2,8 @@
 //!
 //! No other worker witnesses a lost commit or a successor, so the database's lock decides who serves. A process has one
 //! *life* for each time that it gets the lock, and nothing in memory outlives that: the database may come back in an
-//! earlier state. Only a [`Position`] is kept, to report such a loss.
+//! earlier state. Only a [`Position`] is kept, to notice such a loss. Whichever process notices it records it in the
+//! database, and the one that serves reports it.
 //!
 //! ```text
 //!   wait_for_lock ──▶ start ──▶ Life::ended ──▶ stop ──▶ wait_for_lock …
@@ -24,7 +25,7 @@ use tokio::time::sleep;
 use tracing::{error, info, warn};
 
 use crate::engine::{Engine, register_from_store};
-use crate::store::{Applicant, Identity, PostgresStore, Schema, SoleStore, StoreError, Used};
+use crate::store::{Applicant, Flaw, Identity, MEND, PostgresStore, Schema, SoleStore, StoreError, Used};
 use crate::{Config, RunError, Worker};
 
 /// The default limit on the bytes of the schema, and the least one that leaves a useful amount of room.
@@ -70,7 +71,7 @@ impl FromStr for Position {
 
 /// The finding that a database does not continue from a [`Position`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Loss {
+enum Loss {
     /// It went back to commit `found`, although `durable` had been committed.
     Commits { durable: u64, found: u64 },
     /// It holds other data.
@@ -115,8 +116,10 @@ impl fmt::Display for Waiting {
 pub struct Sole {
     store: Arc<dyn SoleStore>,
     position: Option<Position>,
-    /// The latest loss that no life has reported yet.
+    /// The latest loss that has not been recorded in the database yet.
     loss: Option<Loss>,
+    /// The note that the database had when this process last got the lock.
+    last_note: Option<String>,
     /// Whether the server has ever been usable. From then on a refusal is waited out, since a failover causes some.
     was_accepted: bool,
 }
@@ -124,8 +127,6 @@ pub struct Sole {
 /// A running worker that holds the lock. End it with [`Sole::stop`].
 pub struct Life {
     pub worker: Worker,
-    /// What the database has lost since this process last served it or began to stand by. It has been logged.
-    pub loss: Option<Loss>,
 }
 
 impl Life {
@@ -157,7 +158,7 @@ impl Sole {
     }
 
     pub fn on(store: Arc<dyn SoleStore>) -> Self {
-        Self { store, position: None, loss: None, was_accepted: false }
+        Self { store, position: None, loss: None, last_note: None, was_accepted: false }
     }
 
     /// Names the database for people, without the password.
@@ -170,6 +171,12 @@ impl Sole {
         let known = self.position.clone();
         let Some(engine) = life.map(|life| life.worker.engine()) else { return known };
         Some(Position { journal_seq: engine.journal_seq(), ..known? })
+    }
+
+    /// Returns the note of the former holder, once [`Self::wait_for_lock`] has succeeded. It may be from the original of
+    /// a copied database, so its addresses must not be used.
+    pub fn last_note(&self) -> Option<&str> {
+        self.last_note.as_deref()
     }
 
     /// Continues from the position of a process that this one replaces.
@@ -211,16 +218,21 @@ impl Sole {
         let store = self.store.clone();
         let applicant = store.applicant().await?;
         self.was_accepted = true;
-        let (mut holder, mut polls) = (String::new(), 0u32);
+        let (mut holder, mut known_note, mut polls) = (String::new(), None, 0u32);
         loop {
             let (has_lock, note) = applicant.try_lock().await?;
             if has_lock {
                 self.look(&*applicant).await?;
+                self.last_note = applicant.last_note().await?;
                 return Ok(applicant.appoint().await?);
             }
             if polls.is_multiple_of(POLLS_PER_LOOK) {
                 self.look(&*applicant).await?;
+            }
+            // Each holder writes another note.
+            if known_note.as_ref() != Some(&note) {
                 holder = applicant.holder().await?.unwrap_or_default();
+                known_note = Some(note.clone());
             }
             polls = polls.wrapping_add(1);
             report(Waiting::Lock { holder: holder.clone(), note });
@@ -230,22 +242,36 @@ impl Sole {
 
     /// Follows the database's position, and fails unless its schema may be served.
     async fn look(&mut self, applicant: &dyn Applicant) -> Result<(), Setback> {
-        let unready = |reason: &str| Err(StoreError::Refused(reason.to_owned()).into());
-        let is_new =
-            |used: &Used| self.position.as_ref().is_some_and(|it| it.journal_table != used.journal_table);
-        match applicant.schema().await? {
-            // A new schema would stand in the way of the restore that has probably dropped the old one.
-            Schema::Unused if self.position.is_some() => unready(
-                "the schema tercet is gone. Restore it, or restart this process to begin without data",
-            ),
-            Schema::Unused => Ok(()),
-            Schema::Used(used) if !(used.lacks_triggers && is_new(&used)) => {
-                check_ring(&used).map_err(Setback::Fatal)?;
-                self.follow(used);
-                Ok(())
+        let unready = |reason: String| Err(StoreError::Refused(reason).into());
+        let known_table = self.position.as_ref().map(|known| known.journal_table);
+        let used = match applicant.schema().await? {
+            Schema::Unused { is_requested: true } => {
+                (self.position, self.loss) = (None, None);
+                return Ok(());
             }
-            Schema::Used(_) | Schema::Partial => unready("a restore of the schema tercet has not finished"),
+            // A new store would stand in the way of the restore that has probably removed the old one.
+            Schema::Unused { .. } if self.position.is_some() => {
+                return unready(format!("the schema tercet is gone or empty. {MEND}"));
+            }
+            Schema::Unused { .. } => return Ok(()),
+            // No restore that is under way can mend this. A process that has served waits for the next one all the same.
+            Schema::Unfit(flaw @ Flaw::Mixed) if self.position.is_none() => {
+                return Err(Setback::Fatal(StoreError::Refused(flaw.to_string()).into()));
+            }
+            Schema::Unfit(flaw) => return unready(flaw.to_string()),
+            Schema::Used(used) => used,
+        };
+        if used.lacks_triggers && known_table.is_some_and(|table| table != used.journal_table) {
+            return unready(Flaw::Unfinished.to_string());
         }
+        check_ring(&used).map_err(Setback::Fatal)?;
+        let takes_notices = used.takes_notices;
+        self.follow(used);
+        if let Some(loss) = self.loss.filter(|_| takes_notices) {
+            applicant.post_loss(&loss.to_string()).await?;
+            self.loss = None;
+        }
+        Ok(())
     }
 
     /// Notes a loss if the database does not continue from the known position, and then takes the database's.
@@ -256,7 +282,9 @@ impl Sole {
         let Used { worker_uuid, boot_generation, journal_seq, opened_seq, journal_table, .. } = used;
         let loss = match &self.position {
             None => None,
-            Some(known) if known.worker_uuid != worker_uuid => Some(Loss::Everything),
+            Some(known) if known.worker_uuid != worker_uuid => {
+                (!used.was_requested).then_some(Loss::Everything)
+            }
             Some(known) => {
                 let durable = known.journal_seq;
                 let is_same_life =
@@ -280,7 +308,8 @@ impl Sole {
         self.position = Some(Position { worker_uuid, boot_generation, journal_seq, journal_table });
     }
 
-    /// Takes the position at which a life has begun, and stores it for the other processes' [`Self::follow`].
+    /// Takes the position at which a life has begun, and stores it for the other processes' [`Self::follow`]. Also records
+    /// a loss for which the schema had no place before it was migrated.
     async fn begin(&mut self, id: WorkerId, engine: &Arc<Engine>) {
         let Some((identity, journal_table)) = engine.identity().zip(self.store.journal_table()) else {
             return;
@@ -292,6 +321,11 @@ impl Sole {
             engine.remember(PeerProgress { witnesses: vec![mark], ..PeerProgress::default() }).await
         {
             warn!(%error, "the commit at which this process has taken over cannot be recorded");
+        }
+        if let Some(loss) = self.loss.take()
+            && let Err(error) = self.store.post_loss(&loss.to_string()).await
+        {
+            warn!(%error, "the loss of writes cannot be recorded, so the status will not show it");
         }
     }
 
@@ -306,7 +340,7 @@ impl Sole {
         match Worker::start(config, self.store.clone(), metrics).await {
             Ok(worker) => {
                 self.begin(id, worker.engine()).await;
-                Ok(Some(Life { worker, loss: self.loss.take() }))
+                Ok(Some(Life { worker }))
             }
             Err(RunError::Store(error)) => match error.for_sole() {
                 StoreError::Broken(cause) => Err(RunError::Damaged(cause.text)),
@@ -321,8 +355,8 @@ impl Sole {
         }
     }
 
-    /// Leaves a note for the processes that stand by, such as this one's address. Every role in the database can read
-    /// it, and dumps contain it. Call it during a life.
+    /// Leaves a note for the processes that stand by, such as this one's address. Dumps contain it. Call it during a
+    /// life.
     pub async fn publish(&self, note: &str) -> Result<(), StoreError> {
         self.store.publish(note).await
     }

@@ -137,7 +137,6 @@ async fn serve(
     announce_ready: impl FnOnce(),
     shutdown: &CancellationToken,
 ) -> anyhow::Result<()> {
-    life.loss.iter().for_each(|loss| frontend.report_loss(loss.to_string()));
     let engine = life.worker.engine().clone();
     let _measured = on(runtime, async move {
         loop {

@@ -126,7 +126,7 @@ async fn a_flush_deletes_a_value_that_only_an_absent_worker_shows() {
             "w2",
             "UPDATE tercet.entry SET kind = 0, value = NULL, seq = seq + 1, checksum = NULL, header_checksum = NULL WHERE key = 'k'",
         ),
-        ("w1", "DELETE FROM tercet.entry WHERE key = 'k'"),
+        ("w1", "SET tercet.is_worker = on; DELETE FROM tercet.entry WHERE key = 'k'"),
     ] {
         let sql = cluster.sql(worker).await;
         let applied = "SELECT FROM tercet.entry WHERE key = 'k' AND NOT EXISTS (SELECT FROM tercet.redo)";

@@ -16,8 +16,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which conditions are checked for the log. It is long because finding them costs a walk over all
 /// partitions.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
-/// How long after its start a frontend reports that its database had lost writes. Nothing can cure that condition.
-const LOSS_SHOWN_FOR: Duration = Duration::from_secs(3600);
 
 /// This frontend's current symptoms, and the record of which conditions have been logged.
 #[derive(Default)]
@@ -55,8 +53,6 @@ impl Driver {
         }
         own.extend(config.tls.iter().chain(&config.cluster_tls).flat_map(Tls::symptoms));
         own.extend(tercet_os::dns::trouble().map(|cause| Symptom::new(Name::SlowDns, cause)));
-        let loss = self.shared.loss.get().filter(|_| now < LOSS_SHOWN_FOR);
-        own.extend(loss.map(|cause| Symptom::new(Name::WritesLost, cause).of("data")));
         own.extend(self.isolation().map(|cause| Symptom::new(Name::FrontendCutOff, cause)));
         (self.health.symptoms, self.health.examined_at) = (own, now);
 

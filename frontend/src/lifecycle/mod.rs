@@ -104,8 +104,6 @@ pub(crate) struct Shared {
     started_at: UnixMillis,
     /// The reason why this frontend must not serve, once it has found one. It then stops.
     pub(crate) refusal: OnceLock<LeftOut>,
-    /// The report that the only database had lost writes when this frontend started.
-    pub(crate) loss: OnceLock<String>,
     pub(crate) commands: CommandThreads,
     /// The pauses of this process. The liveness thread gives the pulses.
     pauses: Arc<Pauses>,
@@ -145,7 +143,6 @@ impl Shared {
             config,
             started_at: UnixMillis::now(),
             refusal: OnceLock::new(),
-            loss: OnceLock::new(),
             pauses: commands.pauses.clone(),
             commands,
             route: watch::Sender::new(Route::Wait),

@@ -37,6 +37,8 @@ pub use postgres::candidate::{Schema, Used};
 pub use postgres::error::Cause;
 pub use postgres::examine::{Examined, examine, rebuild_records};
 pub use postgres::inspect::{Inspection, inspect};
+pub use postgres::schema::Flaw;
+pub(crate) use postgres::schema::MEND;
 #[cfg(feature = "testing")]
 pub use postgres::sole::SILENCE_MAX;
 pub use reserve::Reserve;

@@ -16,6 +16,9 @@ pub trait SoleStore: Store {
     fn journal_table(&self) -> Option<u32>;
     /// Stores a text that applicants get from [`Applicant::try_lock`].
     fn publish<'a>(&'a self, note: &'a str) -> StoreFuture<'a, ()>;
+    /// Records that the database has lost writes. The holder of the lock has that among its [`Store::symptoms`] for a
+    /// while.
+    fn post_loss<'a>(&'a self, cause: &'a str) -> StoreFuture<'a, ()>;
     /// Returns the error that has shown the database to be broken, if there was one.
     fn damage(&self) -> Option<String>;
 }
@@ -27,6 +30,10 @@ pub trait Applicant: Send + Sync {
     fn try_lock(&self) -> StoreFuture<'_, (bool, Option<String>)>;
     /// Looks at the schema, which another process may be using.
     fn schema(&self) -> StoreFuture<'_, Schema>;
+    /// Returns the latest holder's note, even if it is from another run of the server or from another database.
+    fn last_note(&self) -> StoreFuture<'_, Option<String>>;
+    /// Like [`SoleStore::post_loss`], whichever process holds the lock.
+    fn post_loss<'a>(&'a self, cause: &'a str) -> StoreFuture<'a, ()>;
     /// Describes the holder of the lock, for the end of a sentence.
     fn holder(&self) -> StoreFuture<'_, Option<String>>;
     /// Keeps this connection for the next [`Store::open`]. It must hold the lock.

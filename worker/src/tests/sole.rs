@@ -9,16 +9,20 @@ use futures_util::FutureExt;
 use prost::Message;
 use tercet_common::message::LeaseRequest;
 use tercet_harness::postgres::{TestPostgres, programs};
+use tercet_monitoring::symptom::Name;
 use tercet_ring::ring_register::RegisterState;
 use tercet_ring::{Member, RingConfig};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio_postgres::Client;
+use tokio_postgres::error::SqlState;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::sole::{BYTES_MAX_DEFAULT, Life, Loss, Sole, Waiting};
-use crate::store::{PostgresStore, RingRegister, Store};
+use crate::sole::{BYTES_MAX_DEFAULT, Life, Sole, Waiting};
+use crate::store::{PostgresStore, RingRegister, Schema, Store};
+
+mod restores;
 
 const SOCKET: &str = ".s.PGSQL.5432";
 
@@ -57,39 +61,56 @@ impl Process {
         }
     }
 
+    /// Returns the reason for which the database cannot be served. A process whose look at it has failed for a passing
+    /// cause, such as a deadlock, looks again.
+    async fn why_unready(&mut self) -> String {
+        loop {
+            let why = self.why_waiting().await.to_string();
+            if why.contains(crate::store::MEND) {
+                return why;
+            }
+        }
+    }
+
     async fn outlive(&mut self, life: Life) {
         life.ended().await;
         self.sole.stop(life).await.unwrap();
     }
 }
 
-/// A way to a server that counts what its clients send, and can fall silent without closing anything.
+/// A way to a server that counts what passes, and can fall silent without closing anything.
 struct Relay {
     dir: tempfile::TempDir,
     silence: CancellationToken,
     sends: Arc<AtomicUsize>,
+    received_bytes: Arc<AtomicUsize>,
 }
 
 impl Relay {
     fn to(server: &TestPostgres) -> Self {
-        let relay =
-            Self { dir: tempfile::tempdir().unwrap(), silence: Default::default(), sends: Arc::default() };
+        let relay = Self {
+            dir: tempfile::tempdir().unwrap(),
+            silence: Default::default(),
+            sends: Arc::default(),
+            received_bytes: Arc::default(),
+        };
         let listener = UnixListener::bind(relay.dir.path().join(SOCKET)).unwrap();
         let (target, silence, sends) =
             (server.socket_dir().join(SOCKET), relay.silence.clone(), relay.sends.clone());
+        let received_bytes = relay.received_bytes.clone();
         tokio::spawn(async move {
             while let Ok((mut client, _)) = listener.accept().await {
                 let mut server = UnixStream::connect(&target).await.unwrap();
-                let (silence, sends) = (silence.clone(), sends.clone());
+                let (silence, sends, received_bytes) =
+                    (silence.clone(), sends.clone(), received_bytes.clone());
                 tokio::spawn(async move {
                     let ((from_client, to_client), (from_server, to_server)) =
                         (client.split(), server.split());
-                    let answers = AtomicUsize::default();
                     tokio::select! {
                         biased;
                         () = silence.cancelled() => std::future::pending().await,
-                        () = pass_on(from_client, to_server, &sends) => {}
-                        () = pass_on(from_server, to_client, &answers) => {}
+                        () = pass_on(from_client, to_server, |_| sends.fetch_add(1, Ordering::Relaxed)) => {}
+                        () = pass_on(from_server, to_client, |len| received_bytes.fetch_add(len, Ordering::Relaxed)) => {}
                     }
                 });
             }
@@ -98,12 +119,17 @@ impl Relay {
     }
 }
 
-async fn pass_on(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, count: &AtomicUsize) {
+async fn pass_on(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+    count: impl Fn(usize) -> usize,
+) {
     let mut buffer = vec![0; 64 << 10];
-    while let Ok(len @ 1..) = from.read(&mut buffer).await
-        && to.write_all(&buffer[..len]).await.is_ok()
-    {
-        count.fetch_add(1, Ordering::Relaxed);
+    while let Ok(len @ 1..) = from.read(&mut buffer).await {
+        count(len);
+        if to.write_all(&buffer[..len]).await.is_err() {
+            return;
+        }
     }
 }
 
@@ -132,6 +158,18 @@ async fn read(life: &Life, name: &str) -> Option<u64> {
     }
 }
 
+/// Returns the cause of the loss of writes that a life reports after its next test commit.
+async fn loss(life: &Life) -> Option<String> {
+    let engine = life.worker.engine();
+    engine.probe_commit().await.unwrap();
+    engine
+        .examine()
+        .0
+        .into_iter()
+        .find(|symptom| symptom.name == Name::WritesLost)
+        .map(|symptom| symptom.cause)
+}
+
 const CHECK: ReplicaRequest = ReplicaRequest::Promises { since: 0, lease: None };
 
 #[tokio::test]
@@ -148,7 +186,7 @@ async fn a_standby_takes_over_when_the_holders_connection_ends() {
 
     sql(&database, END_HOLDER).await;
     let successor = second.live().await;
-    assert_eq!((read(&successor, "k").await, successor.loss), (Some(1), None));
+    assert_eq!((read(&successor, "k").await, loss(&successor).await), (Some(1), None));
     write(&successor, "k", 2).await;
     let mut former = Exchange::open(&life.worker).await;
     former.send([get("k"), CHECK, put("k", 3)]).await;
@@ -157,7 +195,7 @@ async fn a_standby_takes_over_when_the_holders_connection_ends() {
 
     second.sole.stop(successor).await.unwrap();
     let life = first.live().await;
-    assert_eq!((read(&life, "k").await, life.loss), (Some(2), None));
+    assert_eq!((read(&life, "k").await, loss(&life).await), (Some(2), None));
 }
 
 #[tokio::test]
@@ -185,7 +223,7 @@ async fn a_standby_of_another_role_waits_while_it_may_not_end_a_paused_holders_c
     assert!(why.contains("as the role blue") && why.contains("pg_signal_backend"), "{why}");
     admin.batch_execute(END_POOLS).await.unwrap();
     let successor = second.live().await;
-    assert_eq!((read(&successor, "k").await, successor.loss), (Some(1), None));
+    assert_eq!((read(&successor, "k").await, loss(&successor).await), (Some(1), None));
     assert!(!third.try_lock().await.unwrap().0);
 }
 
@@ -258,7 +296,7 @@ async fn a_restart_loses_nothing_and_a_failover_to_a_lagging_standby_is_reported
     process.outlive(life).await;
     primary.resume();
     let life = process.live().await;
-    assert_eq!((read(&life, "k").await, life.loss), (Some(2), None));
+    assert_eq!((read(&life, "k").await, loss(&life).await), (Some(2), None));
 
     primary.kill();
     life.ended().await;
@@ -267,11 +305,7 @@ async fn a_restart_loses_nothing_and_a_failover_to_a_lagging_standby_is_reported
     process.sole.resume(position.parse().unwrap());
     let life = process.live().await;
     assert_eq!((read(&life, "k").await, read(&life, "later").await), (Some(1), None));
-    assert!(
-        matches!(life.loss, Some(Loss::Commits { durable, found }) if found < durable),
-        "{:?}",
-        life.loss
-    );
+    assert!(loss(&life).await.is_some_and(|cause| cause.contains("gone back")));
 }
 
 fn run(program: &str, arguments: &[&str]) {
@@ -301,7 +335,7 @@ async fn a_commit_that_was_only_seen_is_no_loss_where_commits_wait_for_a_standby
 }
 
 #[tokio::test]
-async fn a_loss_is_reported_although_a_successor_has_written_past_it() {
+async fn a_loss_that_only_a_standby_knows_of_is_reported_although_the_holder_has_written_past_it() {
     let (server, dir) = (TestPostgres::shared(), tempfile::tempdir().unwrap());
     let (database, dump) = (server.create_database(), dir.path().join("dump").display().to_string());
     let mut first = Process::new(&database);
@@ -319,20 +353,17 @@ async fn a_loss_is_reported_although_a_successor_has_written_past_it() {
     for seq in 3..8 {
         write(&life, "k", seq).await;
     }
-    let mut standbys = [(kept, false), (lost, true)].map(|(position, has_loss)| {
+    for (position, has_loss) in [(kept, false), (lost, true)] {
         let mut standby = Process::new(&copy);
         standby.sole.resume(position);
-        (standby, has_loss)
-    });
-    for (standby, _) in &mut standbys {
         assert!(matches!(standby.why_waiting().await, Waiting::Lock { .. }));
+        assert_eq!(loss(&life).await.is_some(), has_loss);
     }
     successor.sole.stop(life).await.unwrap();
-    for (mut standby, has_loss) in standbys {
-        let life = standby.live().await;
-        assert_eq!(life.loss.is_some(), has_loss, "{:?}", life.loss);
-        standby.sole.stop(life).await.unwrap();
-    }
+    let life = Process::new(&copy).live().await;
+    assert!(loss(&life).await.is_some(), "a process that never saw the lost writes reports them too");
+    sql(&copy, "UPDATE tercet.notice SET posted_at = now() - interval '61 minutes'").await;
+    assert_eq!(loss(&life).await, None);
 }
 
 #[tokio::test]
@@ -362,7 +393,7 @@ async fn a_dump_brings_the_data_back_and_a_restore_is_not_disturbed() {
     run("pg_restore", &["--exit-on-error", "--section=post-data", "--dbname", &database, &dump]);
     let life = process.live().await;
     assert_eq!((read(&life, "k").await, read(&life, "later").await), (Some(1), None));
-    assert!(matches!(life.loss, Some(Loss::Commits { .. })), "{:?}", life.loss);
+    assert!(loss(&life).await.is_some_and(|cause| cause.contains("gone back")));
     write(&life, "k", 4).await;
 }
 
@@ -412,7 +443,7 @@ async fn an_internal_error_ends_a_life_and_is_waited_out() {
 
     sql(&database, RECOVER).await;
     let life = process.live().await;
-    assert_eq!((read(&life, "k").await, life.loss), (Some(1), None));
+    assert_eq!((read(&life, "k").await, loss(&life).await), (Some(1), None));
     process.sole.stop(life).await.unwrap();
 }
 

@@ -52,6 +52,8 @@ pub(super) struct State {
     /// The client's address of the connection that holds the lock.
     pub(super) lock: Option<SocketAddr>,
     pub(super) note: Option<String>,
+    /// The cause of the latest loss of writes that a process has recorded.
+    pub(super) loss: Option<String>,
     /// The number of the journal's table, which a restore changes.
     pub(super) journal_table: u32,
     pub(super) is_restoring: bool,

@@ -12,9 +12,10 @@ use parking_lot::Mutex;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::sync::{Changes, DigestEntry, PeerProgress};
 use tercet_common::{Body, KeyHash, PartitionId, Piece, Promise, Row, UnixMillis};
+use tercet_monitoring::symptom::{Name, Symptom};
 use tercet_worker::Config;
 use tercet_worker::store::{
-    Applicant, CommitBatch, CommitOutcome, Conflict, Identity, KeyCounts, ListOptions, Listing, Loaded,
+    Applicant, CommitBatch, CommitOutcome, Conflict, Flaw, Identity, KeyCounts, ListOptions, Listing, Loaded,
     LooseBody, MemoryStore, Page, PartitionChange, PieceOf, RingRegister, RowAddress, RowId, SILENCE_MAX,
     ScanOptions, Schema, ScrubShare, SoleStore, Store, StoreError, StoreFuture, Stretch, Usage, Used,
 };
@@ -206,6 +207,11 @@ impl Store for RemoteStore {
         Usage { journal_seq: self.journal_seq.load(Ordering::Relaxed), ..Usage::default() }
     }
 
+    fn symptoms(&self) -> Vec<Symptom> {
+        let loss = self.database.state.lock().loss.clone();
+        Vec::from_iter(loss.map(|cause| Symptom::new(Name::WritesLost, cause).of("data")))
+    }
+
     fn close(&self) -> BoxFuture<'_, ()> {
         Box::pin(async { self.session().iter().for_each(|session| session.control.lost.cancel()) })
     }
@@ -243,6 +249,10 @@ impl SoleStore for RemoteStore {
         })
     }
 
+    fn post_loss<'a>(&'a self, cause: &'a str) -> StoreFuture<'a, ()> {
+        Box::pin(async { post_loss(&self.session()?.control, cause).await })
+    }
+
     fn damage(&self) -> Option<String> {
         None
     }
@@ -268,6 +278,14 @@ impl Applicant for Applying<'_> {
         Box::pin(self.control.run(SILENCE_MAX, |database, _| schema(database)))
     }
 
+    fn last_note(&self) -> StoreFuture<'_, Option<String>> {
+        Box::pin(self.control.run(SILENCE_MAX, |database, _| database.state.lock().note.clone()))
+    }
+
+    fn post_loss<'a>(&'a self, cause: &'a str) -> StoreFuture<'a, ()> {
+        Box::pin(post_loss(&self.control, cause))
+    }
+
     fn holder(&self) -> StoreFuture<'_, Option<String>> {
         Box::pin(
             self.control.run(SILENCE_MAX, |database, _| Some(format!(": {}", database.state.lock().lock?))),
@@ -283,16 +301,21 @@ impl Applicant for Applying<'_> {
     }
 }
 
+async fn post_loss(control: &Connection, cause: &str) -> Result<(), StoreError> {
+    let cause = cause.to_owned();
+    control.run(SILENCE_MAX, move |database, _| database.state.lock().loss = Some(cause)).await
+}
+
 fn schema(database: &Database) -> Schema {
     let state = database.state.lock();
     if state.is_restoring {
-        return Schema::Partial;
+        return Schema::Unfit(Flaw::Unfinished);
     }
     // Only one store can have a disk open, so this reads a copy. Opening that begins the next generation.
     let copy = database.disk.copy("inspected").memory.store();
     let Identity { worker_uuid, boot_generation, journal_seq, register } =
         at_once(copy.open()).expect("nobody else uses the copy").identity;
-    let boot_generation @ 1.. = boot_generation - 1 else { return Schema::Unused };
+    let boot_generation @ 1.. = boot_generation - 1 else { return Schema::Unused { is_requested: false } };
     let marks = at_once(copy.recall()).expect("the copy is open").witnesses;
     let mark = marks.iter().find(|it| it.uuid == worker_uuid && it.boot_generation == boot_generation);
     Schema::Used(Used {
@@ -303,6 +326,8 @@ fn schema(database: &Database) -> Schema {
         journal_table: state.journal_table,
         awaits_standby: false,
         lacks_triggers: false,
+        was_requested: false,
+        takes_notices: true,
         register,
     })
 }

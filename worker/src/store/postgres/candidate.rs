@@ -3,40 +3,39 @@
 //!
 //! The lock is polled. A statement that waited for it would keep a snapshot, and so stop every vacuum in the database.
 
-use tokio_postgres::Statement;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tokio_postgres::Row;
 use tokio_postgres::config::Host;
 
 use super::super::{RingRegister, StoreError};
 use super::columns::unsigned;
 use super::connect::{SILENCE_MAX, within};
-use super::{Control, PostgresStore, checks, open, triggers};
+use super::notice::{self, Topic};
+use super::polls::Polls;
+use super::schema::{self, Finding, Flaw, State};
+use super::{Control, PostgresStore, checks, earlier, open, seal, triggers};
 
-/// The object whose comment is the holder's note to the candidates. A comment needs no change of the stored format.
-const NOTE_PLACE: &str = "tercet.proof_pkey";
-
-/// The expression for the first word of a note, which names the database and the run of its server. A dump or a clone
-/// has the note too, and its standbys must not lead their clients to the process that serves the original.
-const NOTE_ORIGIN: &str = "(SELECT format('%s/%s ', oid, extract(epoch FROM pg_postmaster_start_time())) \
-     FROM pg_database WHERE datname = current_database())";
-
-/// The query for the OID of the journal's table, and for whether a table lacks its primary key. A restore creates the
-/// tables first, and their keys after all rows.
-const TABLES: &str = "SELECT to_regclass('tercet.journal')::oid, EXISTS (SELECT FROM pg_class AS c \
-     WHERE relnamespace = to_regnamespace('tercet') AND relkind = 'r' \
-       AND relname IN ('identity', 'partition', 'entry', 'piece', 'redo', 'journal', 'proof') \
-       AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisprimary))";
+/// The condition that the schema has the table of notices.
+const HAS_NOTICES: &str = "to_regclass('tercet.notice') IS NOT NULL";
 
 pub(crate) struct Candidate {
     control: Control,
-    try_lock: Statement,
+    polls: Polls,
+    /// Whether the table of notices has been seen. If it is dropped, the next query fails and ends this candidate.
+    has_notices: AtomicBool,
+    /// Whether the latest look at the schema has found a store.
+    has_found_store: AtomicBool,
 }
 
 /// The state of the schema.
 pub enum Schema {
-    /// No worker has used the database.
-    Unused,
-    /// A restore has begun, and has not finished.
-    Partial,
+    /// The database holds no store, and no part of one. `is_requested` says that an operator has asked for a new one.
+    Unused {
+        is_requested: bool,
+    },
+    Unfit(Flaw),
     Used(Used),
 }
 
@@ -53,6 +52,10 @@ pub struct Used {
     pub journal_table: u32,
     /// Whether triggers are missing or disabled, as they are until the very end of such a restore.
     pub lacks_triggers: bool,
+    /// Whether the store was begun in these tables at an operator's request.
+    pub was_requested: bool,
+    /// Whether the schema is recent enough to record a loss.
+    pub takes_notices: bool,
     pub register: RingRegister,
 }
 
@@ -61,12 +64,15 @@ impl PostgresStore {
     pub(crate) async fn candidate(&self) -> Result<Candidate, StoreError> {
         let control = self.connect().await?;
         checks::server(&control.client, SILENCE_MAX).await?;
-        let sql = format!(
-            "SELECT pg_try_advisory_lock({}), obj_description(to_regclass('{NOTE_PLACE}'), 'pg_class'), {NOTE_ORIGIN}",
-            open::LOCK_KEY
-        );
-        let try_lock = within(SILENCE_MAX, control.client.prepare(&sql)).await?;
-        Ok(Candidate { control, try_lock })
+        checks::publications(&control.client, SILENCE_MAX).await?;
+        let has_notices =
+            within(SILENCE_MAX, control.client.query_one(&format!("SELECT {HAS_NOTICES}"), &[])).await?;
+        Ok(Candidate {
+            control,
+            polls: Polls::default(),
+            has_notices: AtomicBool::new(has_notices.get(0)),
+            has_found_store: AtomicBool::new(false),
+        })
     }
 
     /// Names the holder of the lock, and ends it if it is a backend that this process has left behind.
@@ -82,18 +88,26 @@ impl PostgresStore {
     pub(crate) async fn appoint(&self, candidate: Candidate) -> Result<(), StoreError> {
         checks::server(&candidate.control.client, SILENCE_MAX).await?;
         open::end_other_backends(&candidate.control.client, self.target.timeout()).await?;
+        self.expects_store.store(candidate.has_found_store.into_inner(), Ordering::Relaxed);
         *self.appointed.lock() = Some(candidate.control);
         Ok(())
     }
 
-    /// Stores a text that candidates get from [`Candidate::try_lock`]. Every role in the database can read it.
+    /// Stores a text that candidates get from [`Candidate::try_lock`].
     pub(crate) async fn publish(&self, note: &str) -> Result<(), StoreError> {
         let session = self.session()?;
         let client = session.writers.get().await?;
-        let origin: String =
-            within(session.timeout, client.query_one(&format!("SELECT {NOTE_ORIGIN}"), &[])).await?.get(0);
-        let sql = format!("COMMENT ON INDEX {NOTE_PLACE} IS '{origin}{}'", note.replace('\'', "''"));
-        within(session.timeout, client.batch_execute(&sql)).await
+        notice::post(&client, Topic::Holder, note, session.timeout).await?;
+        if self.has_earlier_standbys.load(Ordering::Relaxed) {
+            earlier::publish(&client, note, session.timeout).await?;
+        }
+        Ok(())
+    }
+
+    /// Records a loss of writes, which the holder of the lock then has among its symptoms.
+    pub(crate) async fn post_loss(&self, cause: &str) -> Result<(), StoreError> {
+        let session = self.session()?;
+        notice::post(&*session.writers.get().await?, Topic::Loss, cause, session.timeout).await
     }
 
     /// Returns the error that has shown the database to be broken, if there was one.
@@ -116,42 +130,76 @@ impl PostgresStore {
 }
 
 impl Candidate {
+    /// Runs a query that returns one row, and that a standby [repeats](Polls).
+    async fn ask(&self, sql: &str) -> Result<Arc<Row>, StoreError> {
+        self.polls.ask(&self.control.client, sql, SILENCE_MAX).await
+    }
+
+    /// Returns the expression for a note: `noticed` if the table of notices has one, or else that of an earlier release.
+    fn note(&self, noticed: String) -> String {
+        let noticed = if self.has_notices.load(Ordering::Relaxed) { &noticed } else { "NULL" };
+        format!("coalesce({noticed}, {})", earlier::note())
+    }
+
     /// Returns whether this connection has got the lock, and the latest holder's note.
     pub(crate) async fn try_lock(&self) -> Result<(bool, Option<String>), StoreError> {
-        let row = within(SILENCE_MAX, self.control.client.query_one(&self.try_lock, &[])).await?;
-        let (comment, origin): (Option<&str>, &str) = (row.get(1), row.get(2));
-        Ok((row.get(0), comment.and_then(|text| text.strip_prefix(origin)).map(str::to_owned)))
+        let note = self.note(Topic::Holder.message());
+        let row = self
+            .ask(&format!("SELECT pg_try_advisory_lock({}), {note}, {HAS_NOTICES}", open::LOCK_KEY))
+            .await?;
+        self.has_notices.store(row.get(2), Ordering::Relaxed);
+        Ok((row.get(0), row.get(1)))
+    }
+
+    /// Returns the latest holder's note, even if it is from another run of the server or from another database.
+    pub(crate) async fn last_note(&self) -> Result<Option<String>, StoreError> {
+        Ok(self.ask(&format!("SELECT {}", self.note(Topic::Holder.message_of_any_origin()))).await?.get(0))
+    }
+
+    /// Like [`PostgresStore::post_loss`], for a process that does not serve.
+    pub(crate) async fn post_loss(&self, cause: &str) -> Result<(), StoreError> {
+        notice::post(&self.control.client, Topic::Loss, cause, SILENCE_MAX).await
     }
 
     /// Looks at the schema, which another process may be using.
     pub(crate) async fn schema(&self) -> Result<Schema, StoreError> {
-        let client = &self.control.client;
-        let tables = within(SILENCE_MAX, client.query_one(TABLES, &[])).await?;
-        let journal_table = match (tables.get(0), tables.get(1)) {
-            (_, true) => return Ok(Schema::Partial),
-            (None, false) => return Ok(Schema::Unused),
-            (Some(oid), false) => oid,
-        };
+        let Finding { state, version, is_requested } =
+            schema::inspect(&self.control.client, &self.polls, SILENCE_MAX).await?;
+        self.has_found_store.store(state != State::Vacant, Ordering::Relaxed);
+        match state {
+            State::Vacant => Ok(Schema::Unused { is_requested }),
+            State::Unfit(flaw) => Ok(Schema::Unfit(flaw)),
+            State::Whole => self.store(version >= seal::VERSION).await,
+        }
+    }
+
+    /// Reads the position of a whole store.
+    async fn store(&self, is_sealed: bool) -> Result<Schema, StoreError> {
+        let request = if is_sealed { Topic::Afresh.message() } else { "NULL".to_owned() };
         let sql = format!(
             "SELECT worker_uuid::text, greatest(checkpoint_seq, (SELECT max(seq) FROM tercet.journal)), {}, {}, \
                boot_generation AS generation, (SELECT max(w.journal_seq) FROM tercet.witness AS w \
                  WHERE w.uuid = worker_uuid::text AND w.boot_generation = identity.boot_generation) AS opened_seq, \
-               current_setting('synchronous_standby_names') <> '' AS awaits_standby \
-             FROM tercet.identity",
-            triggers::HAVE_LAPSED,
+               current_setting('synchronous_standby_names') <> '' AS awaits_standby, \
+               'tercet.journal'::regclass::oid AS journal_table, {request} IS NOT NULL AS was_requested \
+             FROM (SELECT) AS one_row LEFT JOIN tercet.identity ON true",
+            triggers::are_incomplete(is_sealed),
             open::REGISTER
         );
-        let Some(row) = within(SILENCE_MAX, client.query_opt(&sql, &[])).await? else {
-            return Ok(Schema::Unused);
+        let row = self.ask(&sql).await?;
+        let Some(worker_uuid) = row.get(0) else {
+            return Ok(Schema::Unfit(Flaw::Emptied(vec!["identity".to_owned()])));
         };
         Ok(Schema::Used(Used {
-            worker_uuid: row.get(0),
+            worker_uuid,
             boot_generation: unsigned(row.get("generation"))?,
             journal_seq: unsigned(row.get(1))?,
             opened_seq: row.get::<_, Option<i64>>("opened_seq").map(unsigned).transpose()?,
             awaits_standby: row.get("awaits_standby"),
-            journal_table,
+            journal_table: row.get("journal_table"),
             lacks_triggers: row.get(2),
+            was_requested: row.get("was_requested"),
+            takes_notices: is_sealed,
             register: open::register(&row, 3)?,
         }))
     }

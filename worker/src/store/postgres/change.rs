@@ -27,6 +27,7 @@ use super::columns::{
 };
 use super::commit::{COMMIT_ROWS, Part, committing, execute, failed, outcomes, together, upsert_rows};
 use super::connect::within;
+use super::fence::is_not_replaced;
 use super::journal::{InFlight, JournalRow};
 use super::relog::Relog;
 use super::{new_keys, redo};
@@ -192,7 +193,8 @@ async fn mend(session: &Session, change: &PartitionChange) -> Result<(), StoreEr
         within(session.timeout, client.execute(&statement, &params)).await?;
     }
     if change.closes_holes {
-        const CLOSE_HOLES: &str = "DELETE FROM tercet.hole WHERE partition = $1";
+        const CLOSE_HOLES: &str =
+            concat!("DELETE FROM tercet.hole WHERE partition = $1 AND ", is_not_replaced!());
         session.writers.execute(CLOSE_HOLES, &[&partition]).await?;
     }
     Ok(())

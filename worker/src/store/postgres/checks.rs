@@ -8,10 +8,9 @@ use tokio_postgres::Client;
 use super::super::StoreError;
 use super::super::codec::FORMAT_VERSION;
 use super::connect::{Target, connect_within, first_text, within};
-use super::open::migrations;
 use super::server::Server;
 use super::service::Service;
-use super::{history, records};
+use super::{history, migrate, records};
 use crate::Config;
 
 const SERVER_VERSION_MIN: i32 = 130_000;
@@ -124,7 +123,37 @@ pub(super) async fn database(
     timeout: Duration,
 ) -> Result<(), StoreError> {
     server(client, timeout).await?;
+    publications(client, timeout).await?;
     schema(client, owner, timeout).await
+}
+
+/// Refuses to create tables that a publication would send to subscribers which lack them. Their replication would stop,
+/// also for the application's tables. A store that is published already may get further tables while nobody subscribes.
+pub(super) async fn publications(client: &Client, timeout: Duration) -> Result<(), StoreError> {
+    // PostgreSQL 15 has added publications of schemas.
+    const PUBLISHES_SCHEMAS: &str = "SELECT to_regclass('pg_publication_namespace') IS NOT NULL";
+    let has_schema = match within(timeout, client.query_one(PUBLISHES_SCHEMAS, &[])).await?.get(0) {
+        true => {
+            "oid IN (SELECT pnpubid FROM pg_publication_namespace WHERE pnnspid = to_regnamespace('tercet'))"
+        }
+        false => "false",
+    };
+    let covering = format!(
+        "SELECT quote_ident(pubname), quote_ident(current_database()), puballtables FROM pg_publication \
+         WHERE (puballtables OR {has_schema}) AND to_regclass('tercet.seal') IS NULL \
+           AND (to_regclass('tercet.journal') IS NULL \
+             OR EXISTS (SELECT FROM pg_replication_slots WHERE database = current_database())) \
+           AND current_setting('tercet.allow_publication', true) IS DISTINCT FROM 'on' ORDER BY 1 LIMIT 1"
+    );
+    let Some(found) = within(timeout, client.query_opt(&covering, &[])).await? else { return Ok(()) };
+    let scope = if found.get(2) { "ALL TABLES" } else { "TABLES IN SCHEMA tercet" };
+    let (publication, database): (&str, &str) = (found.get(0), found.get(1));
+    refuse(format!(
+        "the publication {publication} is FOR {scope}, so the tables that Tercet has to create would stop the \
+         replication of every subscriber that lacks them. Give Tercet a database of its own, or limit the publication \
+         to the application's tables, as with FOR TABLES IN SCHEMA public. If the subscribers will get Tercet's tables \
+         or ignore them, run `ALTER DATABASE {database} SET tercet.allow_publication = on`"
+    ))
 }
 
 /// Checks the server's version, that it is a writable primary, and the settings that "acknowledged means durable" rests
@@ -186,18 +215,11 @@ async fn schema(client: &Client, owner: &DataOwner, timeout: Duration) -> Result
     if !has_tables {
         return Ok(());
     }
-    let known = migrations::migrations::runner()
-        .get_migrations()
-        .iter()
-        .map(|m| m.version())
-        .max()
-        .unwrap_or_default();
+    let known = migrate::latest_version();
     let listed = within(timeout, client.query_one(VERSION, &[])).await?;
     let (found, migrations, has_checksums): (i32, i32, bool) = (listed.get(0), listed.get(1), state.get(2));
     if found > known && migrations > known {
-        return Err(StoreError::Refused(format!(
-            "the database has schema version {found}, this binary knows up to {known}"
-        )));
+        return Err(migrate::too_new(found));
     }
     if has_checksums && found >= RECORDS_VERSION {
         records::check_definitions(client, timeout).await?;

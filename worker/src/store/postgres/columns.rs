@@ -65,6 +65,15 @@ pub(super) fn unsigned(number: i64) -> Result<u64, StoreError> {
     u64::try_from(number).map_err(|_| StoreError::Failed(format!("a stored number is negative: {number}")))
 }
 
+/// Reads a column that holds the size of a table's files. That is NULL if a restore has dropped the table while the
+/// statement waited for its lock.
+pub(super) fn size_at(row: Option<&Stored>, column: usize) -> Result<u64, StoreError> {
+    let size: Option<i64> = row.and_then(|row| row.get(column));
+    unsigned(
+        size.ok_or_else(|| StoreError::Failed("a table of the schema has just been dropped".to_owned()))?,
+    )
+}
+
 pub(super) fn smallint(partition: PartitionId) -> i16 {
     partition.get().cast_signed()
 }

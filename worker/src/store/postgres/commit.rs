@@ -44,8 +44,8 @@ pub(super) struct Part {
 impl Part {
     /// Returns the part of a commit that inserts its journal row, and takes [`JournalRow::params`]. Everything that a
     /// worker acknowledges has a journal row. Its seq is NULL while commits are not durable, which aborts the statement
-    /// from the moment that a reload reaches the backend. Its places are NULL if a restore has replaced the table that
-    /// a sole worker is [bound to](super::fence::bind_to).
+    /// from the moment that a reload reaches the backend. Its places are NULL if somebody has emptied or replaced
+    /// the tables that the worker is [bound to](super::fence::Binding).
     pub(super) fn journal() -> Self {
         let sql = format!(
             "INSERT INTO tercet.journal (seq, places, flushed, advances, checksum) \

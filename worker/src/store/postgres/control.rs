@@ -11,8 +11,9 @@ use super::super::{RingRegister, StoreError};
 use super::columns::{PartitionColumns, signed};
 use super::commit::{Failure, Part, committing, together};
 use super::connect::within;
+use super::fence::{TABLES_CHANGED, is_not_replaced};
 use super::journal::JournalRow;
-use super::{Session, monitor};
+use super::{Session, monitor, notice};
 
 /// The statements of the control connection. They are prepared once, so that storing a promise costs only one round
 /// trip.
@@ -29,9 +30,25 @@ fn with_journal_row(part: Part) -> String {
     together(&[Part::journal(), part])
 }
 
+/// Returns the statement of a test commit. It returns the cause of a recent loss of writes or NULL, and no row at all if
+/// the tables have been emptied or replaced.
+fn prove() -> String {
+    format!(
+        "INSERT INTO tercet.proof AS p (commits) SELECT 1 WHERE {} \
+         ON CONFLICT (one) DO UPDATE SET commits = p.commits + 1, proved_at = now() RETURNING {}",
+        is_not_replaced!(),
+        notice::recent_loss()
+    )
+}
+
 impl ControlStatements {
+    /// Returns the statements of a session. Fails if its database is only examined.
+    pub(super) fn of(session: &Session) -> Result<&Self, StoreError> {
+        let statements = session.statements.as_ref();
+        statements.ok_or_else(|| StoreError::Refused("the database is open for reading only".to_owned()))
+    }
+
     pub(super) async fn prepare(client: &Client) -> Result<Self, tokio_postgres::Error> {
-        const PROVE: &str = "UPDATE tercet.proof SET commits = commits + 1, proved_at = now()";
         const KEEP_REGISTER: &str = "UPDATE tercet.identity SET \
              register_promised = ROW($1::bigint, $2::bigint)::tercet.term, \
              register_accepted = ROW($3::bigint, $4::bigint)::tercet.term, ring_epoch = $5::bigint, ring = $6::bytea";
@@ -39,7 +56,7 @@ impl ControlStatements {
             "UPDATE tercet.identity SET worker_uuid = gen_random_uuid() RETURNING worker_uuid::text";
         let register = Part { name: "register", sql: KEEP_REGISTER.to_owned(), params: 6 };
         Ok(Self {
-            prove: client.prepare(PROVE).await?,
+            prove: client.prepare(&prove()).await?,
             look: client.prepare(&monitor::look()).await?,
             raise: client.prepare(&with_journal_row(Part::raised())).await?,
             keep_register: client.prepare(&with_journal_row(register)).await?,
@@ -49,7 +66,8 @@ impl ControlStatements {
 }
 
 pub(super) async fn probe_commit(session: &Session) -> Result<(), StoreError> {
-    let looked = on_control(session, session.control.query_one(&session.statements.look, &[])).await;
+    let ControlStatements { look, prove, .. } = ControlStatements::of(session)?;
+    let looked = on_control(session, session.control.query_one(look, &[])).await;
     if let Some(row) = session.monitor.background.note("looking at PostgreSQL's locks and settings", looked) {
         session.monitor.see(&row, Instant::now());
         if let Some(reason) = monitor::reason_to_reopen(&row) {
@@ -57,7 +75,11 @@ pub(super) async fn probe_commit(session: &Session) -> Result<(), StoreError> {
         }
     }
     session.lost.check()?;
-    on_control(session, session.control.execute(&session.statements.prove, &[])).await.map(drop)
+    match on_control(session, session.control.query_opt(prove, &[])).await? {
+        Some(proved) => session.monitor.see_loss(proved.get(0)),
+        None => session.lost.lose(TABLES_CHANGED),
+    }
+    session.lost.check()
 }
 
 pub(super) async fn keep_promises(
@@ -65,7 +87,7 @@ pub(super) async fn keep_promises(
     promises: &[(PartitionId, Promise)],
 ) -> Result<(), StoreError> {
     let raised = PartitionColumns::new(promises, &[])?;
-    journaled(session, &session.statements.raise, raised.params()).await
+    journaled(session, &ControlStatements::of(session)?.raise, raised.params()).await
 }
 
 pub(super) async fn keep_register(session: &Session, register: &RingRegister) -> Result<(), StoreError> {
@@ -76,7 +98,7 @@ pub(super) async fn keep_register(session: &Session, register: &RingRegister) ->
     let ring = register.ring.as_ref().map(|ring| ring.1.as_slice());
     let params: Vec<&(dyn ToSql + Sync)> =
         vec![&promised_n, &promised_by, &accepted_n, &accepted_by, &epoch, &ring];
-    journaled(session, &session.statements.keep_register, params).await
+    journaled(session, &ControlStatements::of(session)?.keep_register, params).await
 }
 
 /// Stores the length of read leases durably. Most clusters never do that, so the statement is not prepared ahead.
@@ -91,7 +113,7 @@ pub(super) async fn keep_lease(session: &Session, length: Duration) -> Result<()
 /// store shows which uuid the database has.
 pub(super) async fn renew_identity(session: &Session) -> Result<String, StoreError> {
     session.lost.check()?;
-    match committing(session, session.control.query_one(&session.statements.renew, &[])).await {
+    match committing(session, session.control.query_one(&ControlStatements::of(session)?.renew, &[])).await {
         Ok(row) => Ok(row.get(0)),
         Err(Failure::Aborted(error) | Failure::Unknown(error)) => Err(error),
     }

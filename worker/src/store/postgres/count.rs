@@ -298,13 +298,13 @@ pub(super) async fn by_partition(readers: &Readers) -> Result<Vec<(u64, u64)>, S
     Ok(all)
 }
 
-/// Whether the partition with the most keys has fewer rows than its counters say. TRUNCATE fires no trigger.
+/// Whether the partition with the most keys lacks most of the rows that its counters say.
 pub(super) async fn lacks_rows(client: &Client, timeout: Duration) -> Result<bool, StoreError> {
     let sql = format!(
         "WITH changes AS (TABLE tercet.key_count_change) SELECT FROM ( \
            SELECT (counter / 2 % 1024)::smallint AS id, sum(keys) AS keys \
            FROM (TABLE tercet.key_count UNION ALL {DELTAS}) AS c GROUP BY 1 ORDER BY 2 DESC LIMIT 1) AS p \
-         WHERE keys > (SELECT count(*) FROM tercet.entry WHERE partition = p.id AND kind > 0 AND database < 16384)"
+         WHERE keys > 2 * (SELECT count(*) FROM tercet.entry WHERE partition = p.id AND kind > 0 AND database < 16384)"
     );
     Ok(!within(timeout, client.query(&sql, &[])).await?.is_empty())
 }

@@ -12,6 +12,7 @@ use super::super::{PieceOf, RowAddress, StoreError};
 use super::bodies::{id_column, id_of};
 use super::columns::{HashColumn, RowColumns, signed, smallint};
 use super::connect::within;
+use super::migrate::event_triggers_path;
 use super::pool::Readers;
 
 /// Reads from a large value of format 1, which lies inside its row: `$3` incarnation and `$4` seq of its ballot, `$5`
@@ -117,4 +118,26 @@ pub(super) async fn has_bulk_migrations(client: &Client, timeout: Duration) -> R
     const ARE_DUE: &str = "SELECT to_regclass('tercet.entry') IS NOT NULL \
         AND to_regprocedure('tercet.size_of(bytea, bytea, bigint)') IS NULL";
     Ok(within(timeout, client.query_one(ARE_DUE, &[])).await?.get(0))
+}
+
+/// The object in whose comment release 0.8.0 keeps the note of a sole worker, for the processes that stand by.
+const NOTE_PLACE: &str = "tercet.proof_pkey";
+/// The expression for the first word of that comment, which names the database and the run of its server.
+const NOTE_ORIGIN: &str = "(SELECT format('%s/%s ', oid, extract(epoch FROM pg_postmaster_start_time())) \
+     FROM pg_database WHERE datname = current_database())";
+
+/// Returns the expression for the note of a holder of release 0.8.0. It is NULL in a copy of the database.
+pub(super) fn note() -> String {
+    format!(
+        "(SELECT substr(comment, strpos(comment, ' ') + 1) \
+         FROM obj_description(to_regclass('{NOTE_PLACE}'), 'pg_class') AS comment WHERE starts_with(comment, {NOTE_ORIGIN}))"
+    )
+}
+
+/// Leaves a note for standbys of release 0.8.0, so that they forward their clients until they are replaced.
+pub(super) async fn publish(client: &Client, note: &str, timeout: Duration) -> Result<(), StoreError> {
+    let origin: String =
+        within(timeout, client.query_one(&format!("SELECT {NOTE_ORIGIN}"), &[])).await?.get(0);
+    let comment = format!("COMMENT ON INDEX {NOTE_PLACE} IS '{origin}{}'", note.replace('\'', "''"));
+    within(timeout, client.batch_execute(&format!("{}; {comment}", event_triggers_path!(local)))).await
 }

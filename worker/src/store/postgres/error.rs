@@ -104,7 +104,7 @@ fn from_db(db: &DbError) -> StoreError {
     } else if *code == SqlState::NOT_NULL_VIOLATION
         && (db.table(), db.column()) == (Some("journal"), Some("places"))
     {
-        StoreError::Unreachable("a restore has replaced the schema's tables".into())
+        StoreError::Unreachable(super::fence::TABLES_CHANGED.into())
     } else if *code == SqlState::INVALID_SQL_STATEMENT_NAME {
         // A pooler has put another backend behind the connection, which lacks our statements and settings.
         StoreError::Unreachable(Cause { text, code: Some(code.clone()) })

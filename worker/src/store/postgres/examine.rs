@@ -53,7 +53,7 @@ pub async fn examine(config: &Config) -> Result<Option<Examined>, StoreError> {
     let last_ran =
         within(timeout, client.query_one(LAST_RAN, &[])).await?.get::<_, Option<_>>(0).map(UnixMillis);
     let (loaded, journal_state, applied) = open::load(&client, timeout).await?;
-    let session = store.begin_session(client, lost, &loaded, journal_state).await?;
+    let session = store.begin_session(client, lost, &loaded, journal_state, None).await?;
     session.writers.close();
     fill_memtable(&session, &applied).await?;
     let data_directory = session.data_directory.clone();

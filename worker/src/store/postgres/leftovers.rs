@@ -6,6 +6,7 @@ use super::super::StoreError;
 use super::Session;
 use super::columns::smallint;
 use super::connect::within;
+use super::fence::is_not_replaced;
 use super::redo;
 
 /// The most leftover rows that one transaction deletes.
@@ -13,9 +14,12 @@ const STEP_ROWS_MAX: usize = 500;
 
 /// The statement that deletes up to `$2` rows of the partitions `$1`. It finds them through the primary key, and locks
 /// them in its order.
-pub(super) const DROP: &str = "DELETE FROM tercet.entry WHERE ctid = ANY (ARRAY(SELECT e.ctid \
+pub(super) const DROP: &str = concat!(
+    "DELETE FROM tercet.entry WHERE ctid = ANY (ARRAY(SELECT e.ctid \
        FROM unnest($1::smallint[]) AS u (id) CROSS JOIN LATERAL (SELECT ctid FROM tercet.entry \
-         WHERE partition = u.id ORDER BY key_hash LIMIT $2::bigint FOR UPDATE) AS e LIMIT $2))";
+         WHERE partition = u.id ORDER BY key_hash LIMIT $2::bigint FOR UPDATE) AS e LIMIT $2)) AND ",
+    is_not_replaced!()
+);
 
 pub(super) async fn drop_leftovers(
     session: &Session,

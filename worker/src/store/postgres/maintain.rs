@@ -9,7 +9,7 @@ use super::super::memo::Moment;
 use super::columns::unsigned;
 use super::connect::within;
 use super::journal::checkpoint;
-use super::{Session, fence, footprint, limit, monitor, prefixes, purge, redo, shortage, vacuum};
+use super::{Session, fence, footprint, limit, prefixes, purge, redo, shortage, vacuum};
 
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
 /// Maintenance runs this many times after the last write, because PostgreSQL's statistics lag by ten seconds.
@@ -39,7 +39,6 @@ pub(super) async fn run(session: Arc<Session>, wants_prefix_index: bool) {
         limit::guard(&session),
         fence::keep_lock(&session),
         keep_measuring(&session),
-        monitor::watch_for_truncation(&session),
         async {
             #[cfg(target_os = "linux")]
             super::writeback::run(&session, super::writeback::begin_writing).await;

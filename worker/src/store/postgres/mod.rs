@@ -43,11 +43,14 @@ mod limit;
 mod list;
 mod maintain;
 mod metrics;
+mod migrate;
 mod monitor;
 mod new_keys;
+mod notice;
 mod open;
 mod peer_progress;
 mod pieces;
+mod polls;
 mod pool;
 mod prefixes;
 mod purge;
@@ -56,6 +59,8 @@ mod rebuild;
 mod records;
 mod redo;
 mod relog;
+pub(super) mod schema;
+mod seal;
 mod server;
 mod service;
 mod set_aside;
@@ -90,15 +95,17 @@ use self::connect::{Lost, Role, Target, connect_within, set_up, within};
 use self::control::ControlStatements;
 use self::count::KeyCounters;
 use self::error::connect_error;
-use self::fence::Fence;
+use self::fence::{Binding, Fence, TABLES_CHANGED};
 use self::journal::Journal;
 use self::metrics::Metrics;
 use self::monitor::Monitor;
 use self::pieces::PieceQueue;
+use self::polls::Polls;
 use self::pool::{Connections, Readers, Tenancy, Writers};
 use self::prefixes::CommonPrefixes;
 use self::purge::{Purge, Purger};
 use self::redo::RedoLog;
+use self::schema::{Finding, Flaw, State};
 use self::server::Server;
 use super::journal_state::JournalState;
 use super::memo::{Memo, Moment};
@@ -125,6 +132,10 @@ pub struct PostgresStore {
     opened: RwLock<Option<Opened>>,
     /// The connection with which a sole worker has got the lock, until the store is opened on it.
     appointed: Mutex<Option<Control>>,
+    /// Whether that connection has found a store. If the schema is vacant by the time it is opened, a restore has begun.
+    expects_store: AtomicBool,
+    /// Whether this process has migrated a store whose standbys read the holder's note from a comment.
+    has_earlier_standbys: AtomicBool,
     breakage: Arc<Breakage>,
     monitor: Arc<Monitor>,
     scheduler: Scheduler,
@@ -211,7 +222,8 @@ impl Drop for Opened {
 /// ```
 struct Session {
     control: Client,
-    statements: ControlStatements,
+    /// `None` if the database is only [examined](examine), since its schema may be too old for them.
+    statements: Option<ControlStatements>,
     /// `None` unless this is a sole worker.
     fence: Option<Fence>,
     writers: Writers,
@@ -252,6 +264,8 @@ impl PostgresStore {
             metrics: Arc::default(),
             opened: RwLock::new(None),
             appointed: Mutex::new(None),
+            expects_store: AtomicBool::new(false),
+            has_earlier_standbys: AtomicBool::new(false),
             breakage: Arc::default(),
             monitor: Arc::new(Monitor::new(config.disk_reserve_bytes as u64)),
             scheduler: Scheduler::default(),
@@ -321,7 +335,7 @@ impl PostgresStore {
         const REBUILDING: &str = "rebuilding the damaged database";
         let target = &self.target;
         let timeout = target.timeout();
-        let Control { client: mut control, driver: control_driver, lost } = match target.is_sole {
+        let Control { client: control, driver: control_driver, lost } = match target.is_sole {
             true => self
                 .appointed
                 .lock()
@@ -340,6 +354,7 @@ impl PostgresStore {
         }
         open::lock(&control, target).await?;
         open::end_other_backends(&control, timeout).await?;
+        let found = self.admit_schema(&control, is_broken).await?;
         if is_broken {
             history::restore(&control, timeout).await?;
         }
@@ -347,7 +362,7 @@ impl PostgresStore {
         if earlier::has_bulk_migrations(&control, timeout).await? {
             bulk.check_room(MIGRATING)?;
         }
-        let migrating = Box::pin(open::migrate(&mut control, target));
+        let migrating = Box::pin(migrate::migrate(&control, timeout));
         bulk.run(MIGRATING, ESSENTIAL, migrating).await.map_err(|error| match error {
             // A rebuild needs the current schema.
             StoreError::Broken(why) if is_broken => StoreError::Refused(format!(
@@ -355,19 +370,31 @@ impl PostgresStore {
             )),
             error => error,
         })?;
+        if found.state == State::Vacant {
+            schema::begin(&control, found.is_requested, timeout).await?;
+        } else if found.is_requested {
+            schema::withdraw_request(&control, timeout).await;
+        }
+        if found.state != State::Vacant && found.version < seal::VERSION {
+            self.has_earlier_standbys.store(true, Ordering::Relaxed);
+        }
         if is_broken {
             bulk.check_room(REBUILDING)?;
             let rebuilding = Box::pin(rebuild::rebuild(&control, target));
             bulk.run(REBUILDING, ESSENTIAL, rebuilding).await?;
         }
+        if seal::break_if_keys_are_missing(&control, timeout).await? {
+            self.admit_schema(&control, false).await?;
+        }
         triggers::restore(&control, timeout).await?;
+        seal::renew(&control, timeout).await?;
+        let binding = Binding::begin(&control, timeout).await?;
         set_aside::take_back_if_intact(&control, timeout).await?;
         open::start_generation(&control, &self.owner, timeout).await?;
         open::end_other_backends(&control, timeout).await?;
-        self.monitor.check_table(&control, timeout).await?;
         let (loaded, journal_state, applied) = open::load(&control, timeout).await?;
         redo::replay(&control, &applied, timeout).await?;
-        let session = self.begin_session(control, lost, &loaded, journal_state).await?;
+        let session = self.begin_session(control, lost, &loaded, journal_state, Some(binding)).await?;
         limit::begin(&session).await.inspect_err(|_| _ = session.lost.close())?;
         self.metrics.journal_seq.set(loaded.identity.journal_seq as f64);
         let loaded = Loaded { was_rebuilt: self.breakage.is_found.swap(false, Ordering::SeqCst), ..loaded };
@@ -375,17 +402,45 @@ impl PostgresStore {
         Ok((Opened { session, control_driver, maintenance }, loaded))
     }
 
+    /// Finds the state of the schema, and fails unless the store may be opened in it. The caller is the only worker that
+    /// writes.
+    async fn admit_schema(&self, control: &Client, is_broken: bool) -> Result<Finding, StoreError> {
+        let found = match schema::inspect(control, &Polls::default(), self.target.timeout()).await {
+            Err(StoreError::Broken(_) | StoreError::Io(_)) if is_broken => {
+                Finding { state: State::Whole, version: 0, is_requested: false }
+            }
+            found => found?,
+        };
+        match &found.state {
+            State::Whole => Ok(found),
+            State::Vacant if !self.expects_store.load(Ordering::Relaxed) => Ok(found),
+            State::Unfit(Flaw::Emptied(_)) if is_broken => Ok(found),
+            State::Unfit(flaw) if !self.target.is_sole => Err(flaw.in_cluster()),
+            // A sole worker has judged the schema when it got the lock, and will do so again.
+            State::Vacant | State::Unfit(_) => Err(StoreError::Unreachable(TABLES_CHANGED.into())),
+        }
+    }
+
+    /// Makes the session of a store that has been loaded. Without a `binding`, the database is only examined.
     async fn begin_session(
         &self,
         control: Client,
         lost: Lost,
         loaded: &Loaded,
         journal_state: JournalState,
+        binding: Option<Binding>,
     ) -> Result<Arc<Session>, StoreError> {
         let (target, timeout) = (&self.target.until(&lost), self.target.timeout());
-        let fence = if target.is_sole { Some(within(timeout, Fence::on(&control)).await?) } else { None };
+        let fence = match binding.filter(|_| target.is_sole) {
+            Some(binding) => Some(within(timeout, Fence::on(&control, binding)).await?),
+            None => None,
+        };
+        let statements = match binding {
+            Some(_) => Some(within(timeout, ControlStatements::prepare(&control)).await?),
+            None => None,
+        };
         let tenancy = Tenancy {
-            journal_table: fence.as_ref().map(|fence| fence.journal),
+            binding,
             server: within(timeout, Server::of(&control)).await?,
             boot_generation: columns::signed(loaded.identity.boot_generation)?,
         };
@@ -394,7 +449,7 @@ impl PostgresStore {
 
         let (writers, readers) = Connections::pair(target, tenancy, &lost, &self.metrics)?;
         Ok(Arc::new(Session {
-            statements: within(timeout, ControlStatements::prepare(&control)).await?,
+            statements,
             control,
             fence,
             writers,

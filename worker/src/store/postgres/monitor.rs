@@ -1,5 +1,5 @@
 //! Watches a running database for trouble that a test commit does not show, because administrators or other sessions
-//! cause it: unsafe settings, locks, old snapshots and a truncated table.
+//! cause it: unsafe settings, locks, old snapshots and lost writes.
 
 use std::time::{Duration, Instant};
 
@@ -7,16 +7,13 @@ use parking_lot::Mutex;
 use smart_default::SmartDefault;
 use tercet_monitoring::symptom::{BackgroundWork, Name, Symptom};
 use tokio::sync::Notify;
-use tokio_postgres::Client;
 
-use super::super::StoreError;
 use super::super::allowance::Allowance;
 use super::super::reserve::Reserve;
 use super::bulk::Stopped;
 use super::checks::HAS_DURABLE_STORAGE;
-use super::connect::within;
 use super::footprint::Footprint;
-use super::{Session, checks, count, triggers};
+use super::{checks, triggers};
 
 /// The time for which a table must stay locked before that is reported. A vacuum locks a table for a moment when it
 /// shortens it.
@@ -40,15 +37,14 @@ pub(super) const SNAPSHOTS: &str = "WITH sessions AS ( \
          WHERE database = current_database() \
      )";
 /// The columns of [`look`] after the unsafe setting: a lock that stops writes, also one that is only awaited; the
-/// oldest snapshot that holds back over 1,000 commits; the file of the rows.
+/// oldest snapshot that holds back over 1,000 commits.
 const FINDINGS: &str = "(SELECT min(format('%s has locked tercet.%s', coalesce(s.who, 'a transaction'), c.relname)) \
         FROM pg_locks AS l JOIN pg_class AS c ON c.oid = l.relation LEFT JOIN sessions AS s USING (pid) \
         WHERE l.locktype = 'relation' AND c.relnamespace = 'tercet'::regnamespace AND c.relkind IN ('r', 'i') \
           AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database()) \
           AND l.mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')), \
        (SELECT format('%s holds a snapshot of transaction %s, so vacuum frees nothing', who, xid) \
-        FROM snapshots WHERE age(xid) > 1000 ORDER BY age(xid) DESC, who LIMIT 1), \
-       pg_relation_filenode('tercet.entry')";
+        FROM snapshots WHERE age(xid) > 1000 ORDER BY age(xid) DESC, who LIMIT 1)";
 
 /// The query that goes with each test commit. It takes no lock on our tables, and needs no privilege.
 pub(super) fn look() -> String {
@@ -59,18 +55,15 @@ pub(super) fn look() -> String {
            WHEN NOT EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()) \
            THEN 'the connection no longer holds the worker''s lock' END)",
         checks::obstacle(),
-        triggers::HAVE_LAPSED
+        triggers::have_lapsed()
     )
 }
 
 /// Why the session has to end, according to the result of [`look`]. Opening the store again either puts that right,
 /// or refuses the database.
 pub(super) fn reason_to_reopen(row: &tokio_postgres::Row) -> Option<&str> {
-    row.get(4)
+    row.get(3)
 }
-
-const ALL_IS_A_HOLE: &str = "INSERT INTO tercet.hole \
-     SELECT id, decode(repeat('00', 16), 'hex'), decode(repeat('ff', 16), 'hex') FROM tercet.partition";
 
 /// The store's observations of its database and disk, from which its symptoms come. It is kept when the store is
 /// reopened.
@@ -85,8 +78,6 @@ pub(super) struct Monitor {
     footprint: Mutex<Footprint>,
     pub(super) stopped: Stopped,
     seen: Mutex<Seen>,
-    /// Notified when the rows' table has moved to another file, as after TRUNCATE or VACUUM FULL.
-    rewritten: Notify,
 }
 
 #[derive(Default)]
@@ -96,8 +87,8 @@ struct Seen {
     snapshot: Lasting,
     /// The snapshot for whose end a vacuum waits that has to make room.
     awaited: Lasting,
-    /// The file of the rows when it was last found not to be truncated.
-    file: Option<u32>,
+    /// The cause of a recent loss of writes, which any process of a sole worker may have noticed.
+    loss: Option<String>,
 }
 
 /// A finding, with the first and the last time at which it was the same.
@@ -170,29 +161,19 @@ impl Monitor {
         self.seen.lock().unsafe_setting.is_some()
     }
 
-    /// Treats a truncated table like one whose files are unreadable: the worker abstains until a scrub has refilled it.
-    pub(super) async fn check_table(&self, client: &Client, timeout: Duration) -> Result<(), StoreError> {
-        const FILE: &str =
-            "SELECT pg_relation_filenode('tercet.entry'), pg_relation_size('tercet.entry') = 0";
-        let row = within(timeout, client.query_one(FILE, &[])).await?;
-        let (file, is_empty): (u32, bool) = (row.get(0), row.get(1));
-        let is_suspect = is_empty || self.seen.lock().file.is_some_and(|checked| checked != file);
-        if is_suspect && count::lacks_rows(client, timeout).await? {
-            within(timeout, client.batch_execute(ALL_IS_A_HOLE)).await?;
-            return Err(StoreError::Broken("somebody has truncated tercet.entry".into()));
-        }
-        self.seen.lock().file = Some(file);
-        Ok(())
+    pub(super) fn see_loss(&self, cause: Option<String>) {
+        self.seen.lock().loss = cause;
     }
 
     pub(super) fn symptoms(&self) -> Vec<Symptom> {
         let is_short = self.is_short();
-        let Seen { unsafe_setting, lock, snapshot, awaited, .. } = &*self.seen.lock();
+        let Seen { unsafe_setting, lock, snapshot, awaited, loss } = &*self.seen.lock();
         let cause =
             unsafe_setting.as_ref().map(|name| format!("{name} is off in PostgreSQL, so it refuses writes"));
         let awaited = awaited.symptom(Name::VacuumBlocked, AWAITED_MIN).filter(|_| is_short);
         let found = [
             cause.map(|cause| Symptom::new(Name::DurabilityOff, cause)),
+            loss.as_ref().map(|cause| Symptom::new(Name::WritesLost, cause).of("data")),
             lock.symptom(Name::TableLocked, LOCKED_MIN),
             awaited.or_else(|| snapshot.symptom(Name::VacuumBlocked, SNAPSHOT_AGE_MIN)),
         ];
@@ -205,21 +186,5 @@ impl Monitor {
         seen.unsafe_setting = row.get(0);
         seen.lock.see(row.get(1), now);
         seen.snapshot.see(row.get(2), now);
-        if seen.file != row.get(3) {
-            self.rewritten.notify_one();
-        }
-    }
-}
-
-/// Checks the table for truncation whenever its file has changed, until the session ends. After a failed check, the
-/// next [`look`] asks for another.
-pub(super) async fn watch_for_truncation(session: &Session) {
-    let check = async || {
-        let client = session.writers.get().await?;
-        session.monitor.check_table(&client, session.timeout).await
-    };
-    loop {
-        session.monitor.rewritten.notified().await;
-        session.note("checking the rewritten table", check().await);
     }
 }

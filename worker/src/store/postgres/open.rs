@@ -20,9 +20,9 @@ use super::super::journal_state::{JournalState, Seen};
 use super::super::{Identity, Loaded, PartitionRecord, RingRegister, StoreError};
 use super::checks::DataOwner;
 use super::columns::{HashColumn, ballot_at, place_at, promise_at, unsigned};
-use super::connect::{Role, Target, set_up, within};
+use super::connect::{Target, within};
 use super::error::statement_error;
-use super::{earlier, history, records};
+use super::{earlier, records};
 
 /// `pg_advisory_lock` key: "tercet" in ASCII.
 pub(super) const LOCK_KEY: i64 = 0x7465_7263_6574;
@@ -34,13 +34,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// The time within which the backends of a process that has stopped end by themselves.
 const EXIT_TIME: Duration = Duration::from_secs(1);
-
-/// The migration that adds checksums: see [`add_checksums`].
-const CHECKSUMS_MIGRATION: i32 = 15;
-
-pub(super) mod migrations {
-    refinery::embed_migrations!("migrations");
-}
 
 /// How long to wait for another holder to release the database's lock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -143,58 +136,6 @@ pub(super) async fn end_other_backends(client: &Client, timeout: Duration) -> Re
         }
         sleep(pause).await;
     }
-}
-
-/// Brings the schema up to date. A migration may read every row, so only its waits for locks have a
-/// deadline.
-pub(super) async fn migrate(client: &mut Client, target: &Target) -> Result<(), StoreError> {
-    const STATE: &str =
-        "SELECT to_regnamespace('tercet') IS NOT NULL, to_regclass('tercet.hole') IS NOT NULL";
-    let timeout = target.timeout();
-    let state = within(timeout, client.query_one(STATE, &[])).await?;
-    let (has_schema, has_checksums): (bool, bool) = (state.get(0), state.get(1));
-    if !has_schema {
-        within(timeout, client.batch_execute("CREATE SCHEMA tercet")).await?;
-    }
-    within(timeout, client.batch_execute("SET statement_timeout = 0")).await?;
-    if !has_checksums {
-        run_migrations(client, refinery::Target::Version(CHECKSUMS_MIGRATION - 1)).await?;
-        add_checksums(client, timeout).await?;
-    }
-    run_migrations(client, refinery::Target::Latest).await?;
-    within(timeout, set_up(client, Role::Control, target)).await
-}
-
-/// Runs migration 15 if it is the next one. It creates `tercet.hole` and updates it at once, which PostgreSQL refuses if
-/// a publication covers all tables. A released migration cannot change, since databases record its checksum. So the
-/// table gets its replica identity here.
-async fn add_checksums(client: &Client, timeout: Duration) -> Result<(), StoreError> {
-    let last = client.query_one("SELECT max(version) FROM tercet.schema_history", &[]);
-    if within(timeout, last).await?.get::<_, Option<i32>>(0) != Some(CHECKSUMS_MIGRATION - 1) {
-        return Ok(());
-    }
-    let runner = migrations::migrations::runner();
-    let migration = runner.get_migrations().iter().find(|it| it.version() == CHECKSUMS_MIGRATION);
-    let migration = migration.expect("released migrations stay embedded");
-    let sql = migration.sql().expect("an embedded migration has its text");
-    let sql = sql.replacen("DO $$", "ALTER TABLE tercet.hole REPLICA IDENTITY FULL; DO $$", 1);
-    let applied = client.batch_execute(&format!("{sql}; {}", history::record(migration))).await;
-    applied.map_err(|error| statement_error(&error))
-}
-
-async fn run_migrations(client: &mut Client, up_to: refinery::Target) -> Result<(), StoreError> {
-    let mut runner = migrations::migrations::runner().set_target(up_to);
-    runner.set_migration_table_name("tercet.schema_history");
-    runner.run_async(client).await.map(drop).map_err(|error| {
-        let mut source = std::error::Error::source(&error);
-        while let Some(cause) = source {
-            if let Some(cause) = cause.downcast_ref::<tokio_postgres::Error>() {
-                return statement_error(cause);
-            }
-            source = cause.source();
-        }
-        StoreError::Refused(format!("the database's schema is not one that this binary knows: {error}"))
-    })
 }
 
 /// Starts a new boot generation. The first call assigns the database to `owner`.

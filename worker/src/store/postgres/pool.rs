@@ -46,8 +46,8 @@ type Params<'a> = &'a [&'a (dyn ToSql + Sync)];
 pub(super) struct Tenancy {
     pub(super) server: Server,
     pub(super) boot_generation: i64,
-    /// The only journal that a sole worker may commit to: see [`fence::Fence::journal`].
-    pub(super) journal_table: Option<u32>,
+    /// The only tables that the worker may commit to. It is `None` if the database is only examined.
+    pub(super) binding: Option<fence::Binding>,
 }
 
 impl Tenancy {
@@ -66,7 +66,7 @@ impl Tenancy {
              IF obstacle IS NOT NULL THEN RAISE USING MESSAGE = obstacle, ERRCODE = '{REFUSED}'; END IF; END $$; {}",
             checks::obstacle(),
             self.boot_generation,
-            self.journal_table.map(fence::bind_to).unwrap_or_default()
+            self.binding.map(fence::Binding::statement).unwrap_or_default()
         );
         client.batch_execute(&check).await.map_err(HookError::Backend)
     }

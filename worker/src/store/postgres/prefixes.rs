@@ -16,6 +16,7 @@ use super::super::{Disk, Reserve, StoreError};
 use super::bulk::Bulk;
 use super::columns::{database_column, has_damaged_header, smallint, wrong_index};
 use super::connect::within;
+use super::migrate::event_triggers_path;
 use super::pool::{Disposable, Readers, Writers};
 use super::read::query;
 use super::{Session, disk, vacuum};
@@ -191,7 +192,8 @@ pub(super) async fn follow_setting(session: &Session, is_wanted: bool) {
 }
 
 async fn change(session: &Session, is_wanted: bool) -> Result<(), StoreError> {
-    if is_wanted && !query(session, &format!("SELECT WHERE {IS_BUILT}"), &[]).await?.is_empty() {
+    let is_done = if is_wanted { IS_BUILT } else { "to_regclass('tercet.entry_prefix') IS NULL" };
+    if !query(session, &format!("SELECT WHERE {is_done}"), &[]).await?.is_empty() {
         return Ok(());
     }
     if is_wanted && session.target.is_sole {
@@ -221,6 +223,7 @@ async fn change(session: &Session, is_wanted: bool) -> Result<(), StoreError> {
 async fn drop_index(writers: &Writers) -> Result<Disposable, StoreError> {
     let client = writers.get_for_good().await?;
     within(writers.timeout, client.batch_execute(BUILD_SETTINGS)).await?;
+    within(writers.timeout, client.batch_execute(event_triggers_path!(session))).await?;
     within(BUILD_TIMEOUT, client.batch_execute("DROP INDEX CONCURRENTLY IF EXISTS tercet.entry_prefix"))
         .await?;
     Ok(client)

@@ -16,9 +16,10 @@ use super::super::StoreError;
 use super::columns::{has_damaged_header, unsigned};
 use super::connect::{Role, Target, connect_within, set_up, within};
 use super::error::{is_lack_of_space, statement_error};
+use super::migrate::event_triggers_path;
 use super::records::{self, in_blocks};
 use super::server::{ANOTHER_SERVER, Server};
-use super::{redo, set_aside};
+use super::{redo, seal, set_aside};
 
 /// The timeout for the statements of a rebuild, which read whole tables.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
@@ -32,12 +33,14 @@ pub(super) const RECOUNT: &str = "TRUNCATE tercet.key_count, tercet.key_count_ch
       sum(tercet.size_of(key, value, outer_len)) FROM tercet.entry WHERE kind > 0 AND database BETWEEN 0 AND 16383 GROUP BY 1";
 
 /// The statements that test whether the disk can be written: they create a file, and sync the write-ahead log.
-pub(super) const WRITE_TO_DISK: &str = "CREATE TABLE tercet.disk_test (); DROP TABLE tercet.disk_test";
+pub(super) const WRITE_TO_DISK: &str =
+    concat!(event_triggers_path!(local), "; CREATE TABLE tercet.disk_test (); DROP TABLE tercet.disk_test");
 
 const LACKS_PROMISES: &str =
     "SELECT count(*) < 1024 OR NOT EXISTS (TABLE tercet.identity) FROM tercet.partition";
 
-const RESTORE_MISSING_ROWS: &str = "INSERT INTO tercet.proof DEFAULT VALUES ON CONFLICT DO NOTHING; \
+/// The statements that add the rows which a store has from its beginning.
+pub(super) const RESTORE_MISSING_ROWS: &str = "INSERT INTO tercet.proof DEFAULT VALUES ON CONFLICT DO NOTHING; \
     INSERT INTO tercet.partition (id) SELECT generate_series(0, 1023) ON CONFLICT DO NOTHING; \
     SET LOCAL tercet.is_worker = off; \
     UPDATE tercet.partition AS p SET checksum = tercet.checksum_of(p) WHERE checksum IS NULL; \
@@ -60,7 +63,7 @@ const GIVE_UP_IDENTITY: &str = "TRUNCATE tercet.identity, tercet.peer_position; 
 /// writer, and the schema must be current. After an error the connection has to end.
 pub(super) async fn rebuild(client: &Client, target: &Target) -> Result<(), StoreError> {
     run(client, "BEGIN; SET LOCAL statement_timeout = 0; SET LOCAL enable_seqscan = off; SET LOCAL client_min_messages = error").await?;
-    run(client, "SELECT tercet.restore_triggers()").await?;
+    run(client, concat!(event_triggers_path!(local), "; SELECT tercet.restore_triggers()")).await?;
     let tables = within(TIMEOUT, client.query(&records::tables(), &[])).await?;
     if tables.is_empty() {
         let advice =
@@ -76,6 +79,8 @@ pub(super) async fn rebuild(client: &Client, target: &Target) -> Result<(), Stor
             lossy.insert(name);
         }
     }
+    let emptied = seal::emptied(client, TIMEOUT).await?;
+    lossy.extend(emptied.iter().map(String::as_str));
     let has_lost_promises: bool = within(TIMEOUT, client.query_one(LACKS_PROMISES, &[])).await?.get(0);
     let gives_up_identity = has_lost_promises && !mutants::on(Mutant::DamagedPromisesKept);
     if gives_up_identity {
@@ -84,10 +89,11 @@ pub(super) async fn rebuild(client: &Client, target: &Target) -> Result<(), Stor
     run(client, RESTORE_MISSING_ROWS).await?;
     if gives_up_identity {
         restart_logs(client, GIVE_UP_IDENTITY).await?;
-    } else if lossy.contains("redo") || lossy.contains("journal") {
+    } else if ["redo", "journal", "seal"].iter().any(|table| lossy.contains(table)) {
         restart_logs(client, RESTART_JOURNAL).await?;
     }
-    if lossy.contains("redo") || lossy.contains("hole") {
+    let has_lost_keys = emptied.iter().any(|table| ["entry", "piece", "tail"].contains(&table.as_str()));
+    if has_lost_keys || ["redo", "hole", "seal"].iter().any(|table| lossy.contains(table)) {
         holes = whole_partitions().into_iter().collect();
     }
     if !holes.is_empty() {
@@ -102,7 +108,7 @@ pub(super) async fn rebuild(client: &Client, target: &Target) -> Result<(), Stor
     if gives_up_identity {
         run(client, &set_aside::move_holes()).await?;
     }
-    run(client, &format!("{RECOUNT}; COMMIT")).await?;
+    run(client, &format!("{RECOUNT}; {}; COMMIT", seal::REPLACE)).await?;
     if gives_up_identity {
         tracing::error!(
             "this worker's identity and promises cannot be trusted, and are kept in tercet.set_aside. If most \

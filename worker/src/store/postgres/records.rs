@@ -13,12 +13,12 @@ use super::{journal, redo};
 /// The names of the worker's tables, as an array in SQL. `set_aside` comes first, because a rebuild writes to it while
 /// it repairs the others.
 pub(super) const NAMES: &str = "'{set_aside, identity, partition, hole, peer_position, witness, proof, entry, piece, \
-    tail, redo, journal, key_count, key_count_change, conflict, schema_history}'::name[]";
+    tail, redo, journal, key_count, key_count_change, conflict, schema_history, seal, notice}'::name[]";
 
 /// The query for each table with its number of blocks. PostgreSQL 13 would read a whole table for any range of them.
 pub(super) fn tables() -> String {
     format!(
-        "SELECT name::text, pg_relation_size('tercet.' || name) / current_setting('block_size')::bigint \
+        "SELECT name::text, coalesce(pg_relation_size('tercet.' || name), 0) / current_setting('block_size')::bigint \
          FROM unnest({NAMES}) WITH ORDINALITY AS t (name, nth) \
          WHERE current_setting('server_version_num')::int >= 140000 ORDER BY nth"
     )

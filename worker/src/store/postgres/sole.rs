@@ -32,6 +32,10 @@ impl SoleStore for PostgresStore {
         Box::pin(self.publish(note))
     }
 
+    fn post_loss<'a>(&'a self, cause: &'a str) -> StoreFuture<'a, ()> {
+        Box::pin(self.post_loss(cause))
+    }
+
     fn damage(&self) -> Option<String> {
         self.damage()
     }
@@ -49,6 +53,14 @@ impl Applicant for Applying<'_> {
 
     fn schema(&self) -> StoreFuture<'_, Schema> {
         Box::pin(self.candidate.schema())
+    }
+
+    fn last_note(&self) -> StoreFuture<'_, Option<String>> {
+        Box::pin(self.candidate.last_note())
+    }
+
+    fn post_loss<'a>(&'a self, cause: &'a str) -> StoreFuture<'a, ()> {
+        Box::pin(self.candidate.post_loss(cause))
     }
 
     fn holder(&self) -> StoreFuture<'_, Option<String>> {

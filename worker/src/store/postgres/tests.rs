@@ -25,8 +25,8 @@ use super::columns::{HashColumn, RowColumns, smallint};
 use super::inspect::inspect;
 use super::journal::checkpoint;
 use super::{
-    PostgresStore, change, commit, digest, excerpts, expired, leftovers, list, new_keys, open, purge, read,
-    redo,
+    PostgresStore, change, commit, digest, excerpts, expired, leftovers, list, migrate, new_keys, purge,
+    read, redo,
 };
 use crate::Config;
 
@@ -43,6 +43,7 @@ mod pooler;
 mod prefixes;
 mod relog;
 mod room;
+mod seal;
 mod services;
 mod set_aside;
 mod settings;
@@ -131,8 +132,8 @@ fn copy_of_schema() -> String {
         let database = TestPostgres::shared().create_database();
         on_own_runtime(async {
             let store = store(&database);
-            let mut control = store.connect().await.unwrap();
-            Box::pin(open::migrate(&mut control.client, &store.target)).await.unwrap();
+            let control = store.connect().await.unwrap();
+            Box::pin(migrate::migrate(&control.client, store.target.timeout())).await.unwrap();
         });
         database
     });
@@ -368,7 +369,7 @@ async fn a_schema_from_the_future_is_refused() {
                  VALUES (999, 'future', '2026-01-01T00:00:00Z', '1')";
     admin.batch_execute(newer).await.unwrap();
     let reason = refusal(&store).await;
-    assert_eq!(reason, "the database has schema version 999, this binary knows up to 18");
+    assert_eq!(reason, "the database has schema version 999, this binary knows up to 19");
 }
 
 #[tokio::test]

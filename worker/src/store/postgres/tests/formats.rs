@@ -20,7 +20,7 @@ async fn left_in(database: &str, data: &str, migrations: i32, cluster_id: &str) 
     let mut client = connect(database).await;
     client.batch_execute("CREATE SCHEMA tercet").await.unwrap();
     let target = refinery::Target::Version(migrations);
-    let mut runner = open::migrations::migrations::runner().set_target(target);
+    let mut runner = migrate::embedded::migrations::runner().set_target(target);
     runner.set_migration_table_name("tercet.schema_history");
     runner.run_async(&mut client).await.unwrap();
     client.batch_execute(data).await.unwrap();

@@ -274,6 +274,7 @@ async fn background_statements_change_only_the_tables_that_their_connection_is_b
     opened(&database).await.close().await;
     admin.batch_execute(ROWS).await.unwrap();
     let journal = number(&admin, "SELECT 'tercet.journal'::regclass::bigint").await as u32;
+    let seal = number(&admin, "SELECT xmin::text::bigint FROM tercet.seal").await;
     let entry = format!(
         "'{{0}}', {ID}, '{{k}}', {ONE}, '{{c}}', '{{1}}', '{{v}}', '{{NULL}}', '{{0}}', '{{NULL}}', '{{NULL}}', '{{NULL}}'"
     );
@@ -285,11 +286,12 @@ async fn background_statements_change_only_the_tables_that_their_connection_is_b
         (bodies::DROP, format!("'{{0}}', {ID}, {ID}, {ID}")),
     ] {
         admin.batch_execute(&format!("DEALLOCATE ALL; PREPARE it AS {sql}")).await.unwrap();
-        for bound in [journal, journal + 1] {
-            let run = format!("BEGIN; {}; EXECUTE it ({arguments})", fence::bind_to(bound));
+        for bound in [(journal, seal), (journal + 1, seal), (journal, seal + 1)] {
+            let binding = fence::Binding { journal: bound.0, seal: bound.1 };
+            let run = format!("BEGIN; {}; EXECUTE it ({arguments})", binding.statement());
             admin.batch_execute(&run).await.unwrap();
             let has_written = number(&admin, "SELECT count(pg_current_xact_id_if_assigned())").await > 0;
-            assert_eq!(has_written, bound == journal, "{sql}");
+            assert_eq!(has_written, bound == (journal, seal), "{sql}");
             admin.batch_execute("ROLLBACK").await.unwrap();
         }
     }

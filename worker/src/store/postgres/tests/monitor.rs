@@ -12,7 +12,7 @@ use crate::store::RingRegister;
 async fn lasting(store: &PostgresStore) -> Vec<Name> {
     store.probe_commit().await.unwrap();
     let session = store.session().unwrap();
-    let looked = session.control.query_one(&session.statements.look, &[]).await.unwrap();
+    let looked = session.control.query_one(&session.statements.as_ref().unwrap().look, &[]).await.unwrap();
     store.monitor.see(&looked, Instant::now() + Duration::from_secs(3_600));
     store.symptoms().iter().map(|symptom| symptom.name).collect()
 }
@@ -53,10 +53,10 @@ async fn a_truncated_table_becomes_a_hole_and_a_vacuumed_one_does_not() {
     until("the row is in the table", async || count(&admin, "entry").await == 1).await;
     admin.batch_execute("VACUUM FULL tercet.entry").await.unwrap();
     store.probe_commit().await.unwrap();
-    assert_eq!(store.monitor.check_table(&admin, Duration::from_secs(60)).await, Ok(()));
 
     admin.batch_execute("TRUNCATE tercet.entry").await.unwrap();
     until("the store is lost", async || store.probe_commit().await.is_err()).await;
+    assert!(matches!(store.open().await, Err(StoreError::Broken(_))));
     assert!(store.open().await.unwrap().partitions.iter().all(|partition| !partition.holes.is_empty()));
 }
 

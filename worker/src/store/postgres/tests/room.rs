@@ -2,7 +2,7 @@
 
 use super::super::bulk::Bulk;
 use super::super::error::statement_error;
-use super::super::{earlier, footprint, open, rebuild, shortage, vacuum};
+use super::super::{earlier, footprint, rebuild, shortage, vacuum};
 use super::*;
 use crate::store::Disk;
 
@@ -148,7 +148,7 @@ async fn only_the_migrations_of_an_existing_table_up_to_number_13_need_room() {
     client.batch_execute("CREATE SCHEMA tercet").await.unwrap();
     for (version, are_due) in [(5, true), (12, true), (13, false)] {
         let mut runner =
-            open::migrations::migrations::runner().set_target(refinery::Target::Version(version));
+            migrate::embedded::migrations::runner().set_target(refinery::Target::Version(version));
         runner.set_migration_table_name("tercet.schema_history");
         runner.run_async(&mut client).await.unwrap();
         assert_eq!(earlier::has_bulk_migrations(&client, timeout).await, Ok(are_due), "{version}");

@@ -100,6 +100,7 @@ async fn a_publication_of_all_tables_fails_no_migration_and_no_statement() {
            AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisprimary)";
     let (database, admin) = database().await;
     admin.batch_execute("CREATE PUBLICATION everything FOR ALL TABLES").await.unwrap();
+    alter_database(&admin, "SET tercet.allow_publication = on").await;
     let store = opened(&database).await;
     assert_eq!(admin.query_one(WITHOUT_IDENTITY, &[]).await.unwrap().get::<_, Option<&str>>(0), None);
     put(&store, row("k", 1, "v")).await;
