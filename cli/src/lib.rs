@@ -99,7 +99,8 @@ pub fn run() -> ExitCode {
     let command = cli.command.unwrap_or_else(|| Command::Up(Box::new(cli::default_up())));
     execute(command).unwrap_or_else(|error| {
         eprintln!("tercet: {error:#}");
-        let is_refused = matches!(error.downcast_ref(), Some(tercet_frontend::StartError::LeftOut(_)));
+        let is_refused = matches!(error.downcast_ref(), Some(tercet_frontend::StartError::LeftOut(_)))
+            || error.is::<tercet_serve::Refusal>();
         let code = if error.is::<Unreached>() || is_refused { UNUSABLE } else { FAILED };
         ExitCode::from(error.downcast_ref().map_or(code, Problems::exit_code))
     })

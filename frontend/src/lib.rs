@@ -12,4 +12,5 @@
 mod lifecycle;
 pub mod server;
 
-pub use server::{ClientListeners, Frontend, StartError, run};
+pub use lifecycle::{RETENTION_LIFETIME, Retention, Standing, Terms};
+pub use server::{ClientListeners, Frontend, Incumbent, StartError, Succession, run};

@@ -15,11 +15,12 @@ use tercet_os::fail_stop::{self, vital};
 use tercet_os::net::TcpListener;
 use tercet_os::thread::RuntimeThread;
 use tercet_resp::unix::UnixListener;
+use tercet_session::acl::{SettingDates, Users};
 use tercet_session::clients::Port;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::lifecycle::{self, Driver, Shared, listeners};
+use crate::lifecycle::{self, Driver, Retention, Shared, Terms, listeners};
 
 /// The interval at which the Prometheus recorder's histograms are drained, so that their samples do not pile up between
 /// scrapes.
@@ -64,6 +65,33 @@ impl ClientListeners {
     }
 }
 
+/// The knowledge of a process that has stood by before it starts its frontend.
+pub struct Succession {
+    pub dates: SettingDates,
+    /// The retention settings of the processes that have served meanwhile, each with the time for which they still count.
+    pub predecessors: Vec<(Retention, Duration)>,
+}
+
+/// A handle with which a running frontend is asked what its standbys have to know.
+#[derive(Clone)]
+pub struct Incumbent(Arc<Shared>);
+
+impl Incumbent {
+    pub fn terms(&self) -> Terms {
+        self.0.terms()
+    }
+
+    /// Lets `/readyz` answer, which waits for this call while the frontend is active.
+    pub fn announce(&self) {
+        self.0.is_unannounced.send_replace(false);
+    }
+
+    /// Returns the users in force, unless they have yet to be loaded.
+    pub fn users(&self) -> Option<Arc<Users>> {
+        self.0.users().filter(|users| users.is_loaded())
+    }
+}
+
 /// A handle to a running frontend, with which it can be stopped.
 pub struct Frontend {
     pub addresses: Addresses,
@@ -90,13 +118,15 @@ impl Frontend {
         prometheus: Option<PrometheusHandle>,
         shutdown: CancellationToken,
     ) -> Result<Self, StartError> {
-        Self::start_on(ClientListeners::open(&mut config).await?, config, prometheus, shutdown).await
+        Self::start_on(ClientListeners::open(&mut config).await?, config, None, prometheus, shutdown).await
     }
 
-    /// Starts a frontend like [`Self::start`], on listeners that were opened for this `config`.
+    /// Starts a frontend like [`Self::start`], on listeners that were opened for this `config`. With a `succession`,
+    /// they have been open for some time, and the caller must [announce](Incumbent::announce) the frontend.
     pub async fn start_on(
         ClientListeners { resp, rest }: ClientListeners,
         mut config: Config,
+        succession: Option<Succession>,
         prometheus: Option<PrometheusHandle>,
         shutdown: CancellationToken,
     ) -> Result<Self, StartError> {
@@ -114,7 +144,8 @@ impl Frontend {
         };
         lifecycle::fit_clients(&mut config);
         let config = Arc::new(config);
-        let (shared, reports) = Shared::new(config.clone());
+        let dates = succession.as_ref().map_or_else(|| SettingDates::now(&config), |it| it.dates.clone());
+        let (shared, reports) = Shared::dated(config.clone(), dates);
         let routes = lifecycle::routes(shared.clone());
         let (liveness_thread, liveness) = RuntimeThread::start("liveness").map_err(StartError::Liveness)?;
         let rest_in_stalls = rest.duplicate(&liveness).map_err(StartError::Liveness)?;
@@ -139,6 +170,11 @@ impl Frontend {
         tracing::info!(resp = %addresses.resp, rest = %addresses.rest, grpc = %addresses.grpc, "frontend starting");
 
         let mut driver = Driver::new(shared.clone(), membership.clone(), prometheus.clone());
+        if let Some(succession) = succession {
+            shared.note_vacancy();
+            shared.is_unannounced.send_replace(true);
+            driver.succeed(succession.predecessors);
+        }
         let tasks = TaskTracker::new();
         let port = if sentinel.is_some() { Port::Data } else { Port::Combined };
         if let Some(sentinel) = sentinel {
@@ -164,6 +200,10 @@ impl Frontend {
         }
         tasks.close();
         Ok(Self { addresses, membership: embedded, shared, tasks, shutdown })
+    }
+
+    pub fn incumbent(&self) -> Incumbent {
+        Incumbent(self.shared.clone())
     }
 
     /// Returns a future that completes once this frontend runs its clients' commands itself.

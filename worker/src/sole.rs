@@ -25,7 +25,9 @@ use tokio::time::sleep;
 use tracing::{error, info, warn};
 
 use crate::engine::{Engine, register_from_store};
-use crate::store::{Applicant, Flaw, Identity, MEND, PostgresStore, Schema, SoleStore, StoreError, Used};
+use crate::store::{
+    Applicant, Flaw, Identity, Login, MEND, PostgresStore, Schema, SoleStore, StoreError, Used,
+};
 use crate::{Config, RunError, Worker};
 
 /// The default limit on the bytes of the schema, and the least one that leaves a useful amount of room.
@@ -95,8 +97,8 @@ impl fmt::Display for Loss {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Waiting {
     /// Another process holds the lock. `note` is what the latest holder has [published](Sole::publish), so it may be
-    /// outdated.
-    Lock { holder: String, note: Option<String> },
+    /// outdated. `login` is that of this process.
+    Lock { holder: String, note: Option<String>, login: Login },
     /// The database cannot be used at present, for this reason.
     Database(String),
 }
@@ -120,6 +122,8 @@ pub struct Sole {
     loss: Option<Loss>,
     /// The note that the database had when this process last got the lock.
     last_note: Option<String>,
+    /// The login with which it has got the lock.
+    login: Login,
     /// Whether the server has ever been usable. From then on a refusal is waited out, since a failover causes some.
     was_accepted: bool,
 }
@@ -158,12 +162,29 @@ impl Sole {
     }
 
     pub fn on(store: Arc<dyn SoleStore>) -> Self {
-        Self { store, position: None, loss: None, last_note: None, was_accepted: false }
+        Self {
+            store,
+            position: None,
+            loss: None,
+            last_note: None,
+            login: Login::default(),
+            was_accepted: false,
+        }
     }
 
     /// Names the database for people, without the password.
     pub fn database(&self) -> String {
         self.store.name()
+    }
+
+    /// Returns this process's login, once [`Self::wait_for_lock`] has succeeded.
+    pub fn login(&self) -> &Login {
+        &self.login
+    }
+
+    /// Changes the limit on the schema's files for the lives that start from now on.
+    pub fn set_bytes_max(&self, bytes_max: u64) {
+        self.store.set_bytes_max(bytes_max.max(BYTES_MAX_MIN));
     }
 
     /// Returns the last position that this process knows of. That of a running `life` is the latest.
@@ -223,7 +244,7 @@ impl Sole {
             let (has_lock, note) = applicant.try_lock().await?;
             if has_lock {
                 self.look(&*applicant).await?;
-                self.last_note = applicant.last_note().await?;
+                (self.last_note, self.login) = (applicant.last_note().await?, applicant.login());
                 return Ok(applicant.appoint().await?);
             }
             if polls.is_multiple_of(POLLS_PER_LOOK) {
@@ -235,7 +256,7 @@ impl Sole {
                 known_note = Some(note.clone());
             }
             polls = polls.wrapping_add(1);
-            report(Waiting::Lock { holder: holder.clone(), note });
+            report(Waiting::Lock { holder: holder.clone(), note, login: applicant.login() });
             sleep(POLL_INTERVAL).await;
         }
     }

@@ -3,46 +3,51 @@
 //! The serving process writes its addresses into the database. An address alone proves nothing: `127.0.0.1:6379` or a
 //! container's address may lead to another Redis, or to the standby itself. So the process also opens a *beacon*, a port
 //! that answers each connection with a random id. A standby forwards clients only to a host whose beacon gives that id.
+//!
+//! A standby with a password then asks whether the store [covers](tercet_session::acl::Users::cover_password) it. It sends
+//! the time at which it has read the password, and a salted hash. The answer is one byte, and tells no more than AUTH.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use futures_util::StreamExt;
 use futures_util::future::select_ok;
-use serde::{Deserialize, Serialize};
+use futures_util::stream::FuturesUnordered;
+use tercet_common::UnixMillis;
 use tercet_os::net::{TcpListener, TcpStream};
+use tercet_session::acl::PasswordSetting;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-/// How long a beacon may take to answer before its process counts as silent.
+use super::note::Note;
+
+/// How long a beacon may take to answer before its process counts as gone.
 const TIMEOUT: Duration = Duration::from_secs(2);
-const POLL: Duration = Duration::from_millis(200);
 /// The most addresses of its machine that a process names, so that its note stays short.
 const HOSTS_MAX: usize = 6;
+/// The most connections that a beacon keeps open for a question. Further ones get only the id.
+const QUESTIONS_MAX: usize = 64;
 
-/// What the serving process tells its standbys through the database.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Note {
-    id: u64,
-    beacon: SocketAddr,
-    /// The machine's addresses other than loopback, if the beacon listens on all of them.
-    hosts: Vec<IpAddr>,
-    pub(super) resp: SocketAddr,
-    pub(super) rest: SocketAddr,
-}
-
-/// The serving process, and the address at which its beacon has just answered.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Holder {
-    pub(super) note: Note,
-    host: IpAddr,
-}
-
-/// A port that tells whoever connects the id in its [`Note`], and reads nothing.
+/// A port that tells whoever connects the id in its [`Note`].
 pub(super) struct Beacon {
     listener: TcpListener,
+    /// The beacon's id and addresses, without settings.
     pub(super) note: Note,
+    pub(super) salt: [u64; 2],
+}
+
+/// The answer of a beacon that has given the right id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Answer {
+    /// The address at which the beacon has answered.
+    pub(super) host: IpAddr,
+    /// Whether the store covers the standby's password, unless that was not asked or not answered.
+    pub(super) covers_password: Option<bool>,
+}
+
+fn salted(salt: [u64; 2], password_hash: &str) -> blake3::Hash {
+    blake3::hash(format!("{salt:?}{password_hash}").as_bytes())
 }
 
 impl Beacon {
@@ -52,17 +57,37 @@ impl Beacon {
         let beacon = listener.local_addr()?;
         let hosts =
             if beacon.ip().is_unspecified() { machine_addresses(beacon.is_ipv6()) } else { Vec::new() };
-        Ok(Self { listener, note: Note { id: rand::random(), beacon, hosts, resp, rest } })
+        let note = Note { id: rand::random(), beacon, hosts, resp, rest, settings: None };
+        Ok(Self { listener, note, salt: rand::random() })
     }
 
-    /// Answers standbys until the future is dropped.
-    pub(super) async fn shine(self) {
+    /// Answers standbys until the future is dropped. `covers` is given the time at which one has read its password, and a
+    /// function that recognizes the password's hash.
+    pub(super) async fn shine(self, covers: impl Fn(UnixMillis, &dyn Fn(&str) -> bool) -> bool) {
+        let mut questions = FuturesUnordered::new();
         loop {
-            let (mut stream, _) = self.listener.accept().await;
+            let mut stream = tokio::select! {
+                (stream, _) = self.listener.accept() => stream,
+                Some(_) = questions.next() => continue,
+            };
             // These few bytes always fit into a new socket, so no peer can hold the loop up.
-            let _ = stream.write_u64(self.note.id).await;
+            if stream.write_u64(self.note.id).await.is_ok() && questions.len() < QUESTIONS_MAX {
+                questions.push(timeout(TIMEOUT, answer(stream, self.salt, &covers)));
+            }
         }
     }
+}
+
+async fn answer(
+    mut stream: TcpStream,
+    salt: [u64; 2],
+    covers: &impl Fn(UnixMillis, &dyn Fn(&str) -> bool) -> bool,
+) -> io::Result<()> {
+    let (read_at, mut asked) = (UnixMillis(stream.read_i64().await?), [0; blake3::OUT_LEN]);
+    stream.read_exact(&mut asked).await?;
+    // This comparison takes constant time.
+    let is_covered = covers(read_at, &|hash| salted(salt, hash) == asked);
+    stream.write_u8(is_covered.into()).await
 }
 
 fn machine_addresses(with_ipv6: bool) -> Vec<IpAddr> {
@@ -77,98 +102,50 @@ fn machine_addresses(with_ipv6: bool) -> Vec<IpAddr> {
 }
 
 impl Note {
-    async fn ask(&self, host: IpAddr) -> io::Result<IpAddr> {
-        let address = SocketAddr::new(host, self.beacon.port()).to_string();
-        let id = async { TcpStream::connect(&address).await?.read_u64().await };
-        match timeout(TIMEOUT, id).await?? == self.id {
-            true => Ok(host),
-            false => Err(io::Error::other("another process answers there")),
-        }
+    /// Asks the note's beacon at `host`, also about the standby's `password` if it has one.
+    pub(super) async fn ask(&self, host: IpAddr, password: Option<&PasswordSetting>) -> io::Result<Answer> {
+        let asked = async {
+            let mut stream =
+                TcpStream::connect(&SocketAddr::new(host, self.beacon.port()).to_string()).await?;
+            if stream.read_u64().await? != self.id {
+                return Err(io::Error::other("another process answers there"));
+            }
+            let mut covers_password = None;
+            if let Some((password, settings)) = password.zip(self.settings.as_ref()) {
+                let hash = salted(settings.salt, &password.hash);
+                let question = [&password.read_at.0.to_be_bytes()[..], hash.as_bytes()].concat();
+                if stream.write_all(&question).await.is_ok() {
+                    covers_password = stream.read_u8().await.ok().map(|byte| byte == 1);
+                }
+            }
+            Ok(Answer { host, covers_password })
+        };
+        timeout(TIMEOUT, asked).await?
     }
 
-    /// Returns an address at which the beacon answers. It prefers loopback, which shows that both processes share a
-    /// machine.
-    async fn find(&self) -> io::Result<IpAddr> {
+    /// Finds an address at which the beacon answers, and [asks](Self::ask) it there. It prefers loopback, which shows that
+    /// both processes share a machine.
+    pub(super) async fn find(&self, password: Option<&PasswordSetting>) -> io::Result<Answer> {
         let nearest = match self.beacon.ip() {
             IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
             IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
             ip => ip,
         };
-        match self.ask(nearest).await {
+        match self.ask(nearest, password).await {
             Err(_) if !self.hosts.is_empty() => {
-                Ok(select_ok(self.hosts.iter().take(HOSTS_MAX).map(|host| Box::pin(self.ask(*host))))
-                    .await?
-                    .0)
+                let others =
+                    self.hosts.iter().take(HOSTS_MAX).map(|host| Box::pin(self.ask(*host, password)));
+                Ok(select_ok(others).await?.0)
             }
             found => found,
         }
     }
 }
 
-impl Holder {
-    /// Returns where to forward a client that has reached the standby at the address `reached`, given the holder's
-    /// `listener` for that protocol. Returns `None` if the listener is out of reach, or if forwarding would make a client
-    /// from another machine look like a local one, which protected mode trusts.
-    pub(super) fn target(&self, listener: SocketAddr, reached: IpAddr) -> Option<SocketAddr> {
-        let is_same_machine = self.host.is_loopback();
-        let (listener_ip, reached) = (listener.ip().to_canonical(), reached.to_canonical());
-        let ip = match listener_ip.is_unspecified() {
-            true if is_same_machine => reached,
-            true => self.host,
-            false => Some(listener_ip).filter(|ip| is_same_machine || *ip == self.host)?,
-        };
-        (reached.is_loopback() || !ip.is_loopback()).then_some(SocketAddr::new(ip, listener.port()))
-    }
-}
-
-/// Sets `holder` to the process that has written the latest of `notes`, whenever its beacon answers. Runs until it is
-/// dropped.
-pub(super) async fn follow(
-    mut notes: watch::Receiver<Option<String>>,
-    holder: &watch::Sender<Option<Holder>>,
-) {
-    loop {
-        let text = notes.borrow_and_update().clone();
-        let note = text.as_deref().and_then(|text| serde_json::from_str(text).ok());
-        let replaced = async {
-            if notes.wait_for(|latest| *latest != text).await.is_err() {
-                std::future::pending().await
-            }
-        };
-        tokio::select! {
-            () = watch_beacon(note, holder) => {}
-            () = replaced => drop(holder.send_replace(None)),
-        }
-    }
-}
-
-async fn watch_beacon(note: Option<Note>, holder: &watch::Sender<Option<Holder>>) {
-    let Some(note) = note else { return std::future::pending().await };
-    let (mut host, mut is_first) = (None, true);
-    loop {
-        let answer = match host {
-            Some(host) => note.ask(host).await,
-            None => note.find().await,
-        };
-        match &answer {
-            Ok(found) if host.is_none() => {
-                tracing::info!(host = %found, "forwarding clients to the serving process")
-            }
-            Err(error) if host.is_some() || is_first => tracing::warn!(
-                %error, listen = %note.beacon,
-                "the process that holds the database cannot be reached, so this standby is not ready"
-            ),
-            _ => {}
-        }
-        (host, is_first) = (answer.ok(), false);
-        holder.send_replace(host.map(|host| Holder { note: note.clone(), host }));
-        sleep(POLL).await;
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::note::{Environment, HolderSettings};
 
     const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
@@ -180,35 +157,36 @@ mod tests {
     async fn only_the_process_that_wrote_a_note_is_taken_for_it() {
         let beacon = beacon().await;
         let note = beacon.note.clone();
-        tokio::spawn(beacon.shine());
-        assert_eq!(note.find().await.unwrap(), Ipv4Addr::LOCALHOST);
+        tokio::spawn(beacon.shine(|_, _| true));
+        assert_eq!(note.find(None).await.unwrap().host, Ipv4Addr::LOCALHOST);
         let of_another = Note { id: !note.id, ..note };
-        assert!(of_another.find().await.unwrap_err().to_string().contains("another process"));
+        assert!(of_another.find(None).await.unwrap_err().to_string().contains("another process"));
+    }
+
+    #[tokio::test]
+    async fn a_password_is_recognized_only_with_the_salt_of_the_note() {
+        let beacon = beacon().await;
+        let (note, salt) = (beacon.note.clone(), beacon.salt);
+        tokio::spawn(beacon.shine(|read_at, is_its_hash| read_at.0 == 5 && is_its_hash("known")));
+        let _silent = TcpStream::connect(&note.beacon.to_string()).await.unwrap();
+        for (salt, hash, expected) in
+            [(salt, "known", true), (salt, "other", false), ([0; 2], "known", false)]
+        {
+            let environment = Environment {
+                cluster_id: String::new(),
+                worker_id: String::new(),
+                search_path: String::new(),
+            };
+            let settings =
+                Some(HolderSettings { environment, bytes_max: 0, terms: Default::default(), salt });
+            let password = PasswordSetting { hash: hash.to_owned(), read_at: UnixMillis(5) };
+            let answer = Note { settings, ..note.clone() }.find(Some(&password)).await.unwrap();
+            assert_eq!(answer.covers_password, Some(expected));
+        }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_beacon_that_accepts_and_stays_silent_is_given_up() {
-        assert_eq!(beacon().await.note.find().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
-    }
-
-    #[tokio::test]
-    async fn a_client_is_forwarded_only_to_the_verified_machine_and_never_becomes_local() {
-        let note = beacon().await.note.clone();
-        for (host, listener, reached, expected) in [
-            ("127.0.0.1", "127.0.0.1", "127.0.0.1", Some("127.0.0.1")),
-            ("127.0.0.1", "127.0.0.1", "192.0.2.1", None),
-            ("127.0.0.1", "::ffff:127.0.0.1", "192.0.2.1", None),
-            ("127.0.0.1", "0.0.0.0", "127.0.0.1", Some("127.0.0.1")),
-            ("127.0.0.1", "0.0.0.0", "::ffff:192.0.2.1", Some("192.0.2.1")),
-            ("192.0.2.2", "0.0.0.0", "192.0.2.1", Some("192.0.2.2")),
-            ("192.0.2.2", "192.0.2.2", "127.0.0.1", Some("192.0.2.2")),
-            ("192.0.2.2", "127.0.0.1", "127.0.0.1", None),
-            ("192.0.2.2", "192.0.2.3", "192.0.2.1", None),
-        ] {
-            let ip = |text: &str| text.parse::<IpAddr>().unwrap();
-            let holder = Holder { note: note.clone(), host: ip(host) };
-            let target = holder.target((ip(listener), 1).into(), ip(reached));
-            assert_eq!(target.map(|it| it.ip()), expected.map(ip), "{host} {listener} {reached}");
-        }
+        assert_eq!(beacon().await.note.find(None).await.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 }

@@ -6,18 +6,26 @@
 
 mod beacon;
 mod earlier;
+mod holder;
+mod note;
+mod pipe;
+mod predecessors;
 mod standby;
 
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
 use metrics_exporter_prometheus::PrometheusHandle;
+use tercet_common::UnixMillis;
 use tercet_config::Config;
-use tercet_frontend::{ClientListeners, Frontend};
+use tercet_frontend::{ClientListeners, Frontend, Incumbent, Succession};
 use tercet_os::thread::RuntimeThread;
-use tercet_worker::sole::{Life, Sole, Waiting};
+use tercet_session::abandonment::Pauses;
+use tercet_session::acl::SettingDates;
+use tercet_worker::sole::{BYTES_MAX_DEFAULT, Life, Sole, Waiting};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -26,12 +34,17 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::beacon::Beacon;
 pub use self::earlier::EarlierLife;
+use self::holder::{Follower, View};
+pub use self::note::Refusal;
+use self::note::{Environment, HolderSettings, Note};
+use self::predecessors::Predecessors;
 use self::standby::Standby;
 
 /// The name of the worker's threads. It has its own, so that no command delays a commit or the lock's connection.
 pub const WORKER_THREAD: &str = "worker";
 const METRICS_INTERVAL: Duration = Duration::from_secs(2);
-const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// How often the serving process looks whether its note has to be written again.
+const NOTE_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the worker may take to stop. One whose database is out of reach would wait for its commits in vain.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -42,9 +55,19 @@ pub struct Settings {
     pub worker: tercet_worker::Config,
     /// Where standbys check that this process serves.
     pub beacon: SocketAddr,
+    /// The setting `database-bytes-max`, unless it is left out.
+    pub bytes_max: Option<u64>,
     pub metrics: Option<PrometheusHandle>,
     /// Called with `standby` or `ready` when the process enters that state. The settings then have the real ports.
     pub announce: fn(&str, &Config),
+}
+
+/// The facts about this process that decide whether and how it may serve a store.
+struct Own {
+    config: Config,
+    environment: Environment,
+    dates: SettingDates,
+    predecessors: Predecessors,
 }
 
 /// Waits for the database's lock, and serves while it is held. Returns what the next life must know, or `None` if the
@@ -55,7 +78,7 @@ pub async fn live(
     earlier: Option<EarlierLife>,
     shutdown: &CancellationToken,
 ) -> anyhow::Result<Option<EarlierLife>> {
-    let Settings { frontend: mut config, mut worker, beacon, metrics, announce } = settings;
+    let Settings { frontend: mut config, mut worker, beacon, bytes_max, metrics, announce } = settings;
     earlier.iter().for_each(|earlier| earlier.keep_ports(&mut config));
     let listeners = ClientListeners::open(&mut config).await?;
     let (_thread, runtime) = RuntimeThread::start(WORKER_THREAD).context("starting the worker's thread")?;
@@ -63,26 +86,71 @@ pub async fn live(
     let beacon =
         opened.with_context(|| format!("the listener {beacon} cannot be opened (setting `listen`)"))?;
     earlier.iter().filter_map(EarlierLife::position).for_each(|position| sole.resume(position));
-    let Some(mut sole) = stand_by(sole, &runtime, &config, &listeners, announce, shutdown).await? else {
+    let mut own = Own {
+        environment: Environment {
+            cluster_id: worker.cluster_id.clone(),
+            worker_id: worker.id.to_string(),
+            search_path: sole.search_path(),
+        },
+        dates: earlier.as_ref().map_or_else(|| SettingDates::now(&config), |it| it.dates(&config)),
+        predecessors: earlier.map_or_default(|earlier| earlier.predecessors),
+        config,
+    };
+    let Some(mut sole) = stand_by(sole, &runtime, &mut own, &listeners, announce, shutdown).await? else {
         return Ok(None);
     };
 
+    let Own { config, environment, dates, predecessors } = own;
+    let last_note = sole.last_note().and_then(Note::parse);
+    last_note.iter().try_for_each(|note| note.check(&environment))?;
+    let kept = last_note.and_then(|note| Some(note.settings?.bytes_max));
+    let bytes_max = limit(&sole, bytes_max, kept, &predecessors);
+    let settings = HolderSettings { environment, bytes_max, terms: Default::default(), salt: beacon.salt };
+
     let closing = shutdown.child_token();
-    let frontend = Frontend::start_on(listeners, config.clone(), metrics, closing.clone()).await?;
+    let succession =
+        Succession { dates: dates.clone(), predecessors: predecessors.retentions(UnixMillis::now()) };
+    let frontend =
+        Frontend::start_on(listeners, config.clone(), Some(succession), metrics, closing.clone()).await?;
+    let ended_at = |position| Some(EarlierLife::new(&config, position, &dates, predecessors.clone()));
     worker.frontends = vec![frontend.addresses.grpc.to_string()];
     let starting = on(&runtime, async move { (sole.start(worker, None).await, sole) });
     let Some(started) = shutdown.run_until_cancelled(starting).await else { return Ok(None) };
     let (life, mut sole) = started?;
-    let Some(life) = life? else { return Ok(Some(EarlierLife::new(&config, sole.position(None)))) };
-    let served =
-        serve(frontend, &sole, &life, beacon, &runtime, || announce("ready", &config), shutdown).await;
+    let Some(life) = life? else { return Ok(ended_at(sole.position(None))) };
+    let advertised =
+        advertise(frontend.incumbent(), &sole, beacon, settings, &runtime, || announce("ready", &config));
+    let served = Box::pin(serve(frontend, &life, advertised, &runtime, shutdown)).await;
     closing.cancel();
     let position = sole.position(Some(&life));
     // Every acknowledged write is committed, and the lock goes with the process's connections at the latest.
     if let Ok(stopped) = timeout(STOP_TIMEOUT, on(&runtime, async move { sole.stop(life).await })).await {
         stopped??;
     }
-    served.map(|()| Some(EarlierLife::new(&config, position)))
+    served.map(|()| ended_at(position))
+}
+
+/// Puts the limit on the schema's bytes into force, and returns the value that the store keeps from now on. That is the
+/// `given` one, or else the one that it has `kept`. The higher limit of a predecessor applies instead, since a standby with
+/// a wrong value would refuse writes or evict keys.
+fn limit(sole: &Sole, given: Option<u64>, kept: Option<u64>, predecessors: &Predecessors) -> u64 {
+    let own = given.or(kept).unwrap_or(BYTES_MAX_DEFAULT);
+    if given.is_none() && own != BYTES_MAX_DEFAULT {
+        tracing::info!(
+            setting = "database-bytes-max",
+            value = own,
+            "this setting is left out, so the store's value applies"
+        );
+    }
+    let higher = Some(predecessors.bytes_max(UnixMillis::now())).filter(|bytes| *bytes > own);
+    if let Some(bytes) = higher {
+        tracing::warn!(
+            bytes,
+            "the process that served before had a higher `database-bytes-max`, which applies until a restart"
+        );
+    }
+    sole.set_bytes_max(higher.unwrap_or(own));
+    own
 }
 
 /// Runs `work` on the worker's thread. Dropping the future ends the work.
@@ -97,44 +165,87 @@ fn on<T: Send + 'static>(
 async fn stand_by(
     mut sole: Sole,
     runtime: &Handle,
-    config: &Config,
+    own: &mut Own,
     listeners: &ClientListeners,
     announce: fn(&str, &Config),
     shutdown: &CancellationToken,
 ) -> anyhow::Result<Option<Sole>> {
-    let ((tell, notes), holder) = (watch::channel(None), watch::Sender::new(None));
+    let Own { config, environment, dates, predecessors } = own;
+    let ((tell, notes), view) = (watch::channel(None), watch::Sender::<View>::default());
+    let pauses = Arc::<Pauses>::default();
+    let standby = Standby::new(config, view.subscribe(), pauses.clone());
+    let of_database = view.clone();
     let locked = on(runtime, async move {
-        // While this process cannot reach the database, the holder may still do so.
         let hear = |why: &Waiting| {
+            // While this process cannot reach the database, the holder may still do so. So the last note stays.
+            of_database.send_modify(|view| view.lacks_database = !matches!(why, Waiting::Lock { .. }));
             if let Waiting::Lock { note, .. } = why {
-                tell.send_replace(note.clone());
+                tell.send_replace(note.as_deref().and_then(Note::parse));
             }
         };
         sole.wait_for_lock(hear).await.map(|()| sole)
     });
-    let standby = Standby::new(config, holder.subscribe());
     let announced = async {
-        _ = holder.subscribe().wait_for(Option::is_some).await;
-        announce("standby", config);
+        let forwards = |view: &View| view.holder.as_ref().is_some_and(|holder| holder.unmet_demand.is_none());
+        _ = view.subscribe().wait_for(forwards).await;
+        pauses.when_settled(async { announce("standby", config) }).await;
     };
-    let attended =
-        async { tokio::join!(standby.attend(listeners), beacon::follow(notes, &holder), announced) };
-    tokio::select! {
+    let attended = async { tokio::join!(standby.attend(listeners), announced) };
+    let follower = Follower { config, environment, dates, predecessors, view: &view, pauses: &pauses };
+    let refusal = tokio::select! {
         locked = locked => return Ok(Some(locked??)),
-        _ = shutdown.run_until_cancelled(attended) => {}
-    }
+        refusal = follower.follow(notes) => Some(refusal),
+        _ = shutdown.run_until_cancelled(attended) => None,
+    };
     standby.drain().await;
-    Ok(None)
+    refusal.map_or(Ok(None), |refusal| Err(refusal.into()))
 }
 
-/// Serves until the frontend has stopped, or the life has ended.
-async fn serve(
-    frontend: Frontend,
+/// Tells standbys and successors about this process, for as long as it is polled. It first tries to store the note, so that
+/// the settings in it are kept by the time that the process is ready.
+async fn advertise(
+    incumbent: Incumbent,
     sole: &Sole,
-    life: &Life,
     beacon: Beacon,
+    settings: HolderSettings,
     runtime: &Handle,
     announce_ready: impl FnOnce(),
+) {
+    let (addresses, mut published) = (beacon.note.clone(), None);
+    let mut publish = async || {
+        let settings = Some(HolderSettings { terms: incumbent.terms(), ..settings.clone() });
+        let note = Note { settings, ..addresses.clone() };
+        if published.as_ref() != Some(&note) {
+            match sole.publish(&serde_json::json!(note).to_string()).await {
+                Ok(()) => published = Some(note),
+                Err(error) => {
+                    tracing::warn!(%error, "standbys cannot be told where this process is; will try again")
+                }
+            }
+        }
+    };
+    let asked = incumbent.clone();
+    let _shining = on(
+        runtime,
+        beacon.shine(move |read_at, is_its_hash| {
+            asked.users().is_some_and(|users| users.cover_password(read_at, is_its_hash))
+        }),
+    );
+    publish().await;
+    announce_ready();
+    incumbent.announce();
+    loop {
+        sleep(NOTE_INTERVAL).await;
+        publish().await;
+    }
+}
+
+/// Serves until the frontend has stopped, or the life has ended. `advertised` is polled while the frontend is active.
+async fn serve(
+    frontend: Frontend,
+    life: &Life,
+    advertised: impl Future<Output = ()>,
+    runtime: &Handle,
     shutdown: &CancellationToken,
 ) -> anyhow::Result<()> {
     let engine = life.worker.engine().clone();
@@ -144,15 +255,10 @@ async fn serve(
             tercet_os::beat::sleep(METRICS_INTERVAL).await;
         }
     });
-    let (active, note) = (frontend.active(), serde_json::to_string(&beacon.note)?);
+    let active = frontend.active();
     let advertised = shutdown.run_until_cancelled(async {
         active.await;
-        announce_ready();
-        while let Err(error) = sole.publish(&note).await {
-            tracing::warn!(%error, "standbys cannot be told where this process is; will try again");
-            sleep(RETRY_AFTER).await;
-        }
-        on(runtime, beacon.shine()).await
+        advertised.await;
     });
     let mut served = pin!(frontend.serve());
     let stopped = async {

@@ -1,25 +1,34 @@
 //! Attends to the clients of a process that does not hold the database.
 //!
-//! While the holder's [beacon](super::beacon) answers, their connections are forwarded to it byte for byte, TLS included.
-//! So a standby is ready: a load balancer may send it clients, and a rolling deployment may wait for it before it stops the
-//! old process. A standby knows no key and no user, so it cannot give a stale answer.
+//! While the [holder](super::holder) answers and admits nobody whom this process would keep out, their connections are
+//! [forwarded](super::pipe) to it byte for byte, TLS included. So a standby is ready: a load balancer may send it clients,
+//! and a rolling deployment may wait for it before it stops the old process. A standby knows no key and no user, so it
+//! cannot give a stale answer.
 
+use std::future::poll_fn;
+use std::mem::DropGuard;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::resource::{Resource, getrlimit};
 use tercet_config::Config;
-use tercet_frontend::ClientListeners;
+use tercet_frontend::{ClientListeners, Terms};
 use tercet_os::net::{TcpListener, TcpStream};
-use tercet_tls::Tls;
+use tercet_resp::connection::GIVEN_UP;
+use tercet_resp::socket::{Socket, read_ahead_budget};
+use tercet_session::abandonment::{AcceptQueue, Pauses, StaleInput};
+use tercet_session::budget::Budget;
+use tercet_tls::{HANDSHAKE_RECORD, Tls};
 use tokio::io::{self, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::beacon::{Holder, Note};
+use super::holder::View;
+use super::note::Note;
+use super::pipe::Pipe;
 
 /// How long new Redis clients stay in the kernel's queue while no process serves. Those that are still there when this
 /// process takes over notice only the delay.
@@ -28,6 +37,8 @@ const VACANCY_MAX: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a standby that stops waits for the replies to the commands that it has forwarded.
 const DRAIN_MAX: Duration = Duration::from_secs(2);
+/// The interval of the pulses by which a standby notices that it was paused.
+const PULSE_INTERVAL: Duration = Duration::from_millis(200);
 const KEEPALIVE: Duration = Duration::from_secs(60);
 /// The most bytes of an HTTP request that are looked at. They hold the longest path that is answered here.
 const START_BYTES: usize = 16;
@@ -54,7 +65,10 @@ pub(super) struct Standby {
 }
 
 struct Shared {
-    holder: watch::Receiver<Option<Holder>>,
+    view: watch::Receiver<View>,
+    pauses: Arc<Pauses>,
+    /// The budget for the input that is read ahead in search of its end.
+    read_ahead: Budget,
     tls: Option<Tls>,
     /// When cancelled, no more input is forwarded.
     draining: CancellationToken,
@@ -67,11 +81,12 @@ impl Drop for Standby {
 }
 
 impl Standby {
-    pub(super) fn new(config: &Config, holder: watch::Receiver<Option<Holder>>) -> Self {
+    pub(super) fn new(config: &Config, view: watch::Receiver<View>, pauses: Arc<Pauses>) -> Self {
         // A client takes two descriptors, there are two ports, and the database needs a few.
         let possible = getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft / 5);
+        let (read_ahead, tls) = (read_ahead_budget(&config.memory), config.tls.clone());
         Self {
-            shared: Arc::new(Shared { holder, tls: config.tls.clone(), draining: CancellationToken::new() }),
+            shared: Arc::new(Shared { view, pauses, read_ahead, tls, draining: CancellationToken::new() }),
             clients: TaskTracker::new(),
             clients_max: config.clients_max.min(possible as usize).min(Semaphore::MAX_PERMITS),
             closed: CancellationToken::new(),
@@ -81,6 +96,7 @@ impl Standby {
     /// Accepts clients until the future is dropped.
     pub(super) async fn attend(&self, listeners: &ClientListeners) {
         tokio::join!(
+            self.pulse(),
             self.accept(&listeners.resp, Protocol::Resp),
             self.accept(&listeners.rest, Protocol::Rest)
         );
@@ -93,24 +109,37 @@ impl Standby {
         let _ = timeout(DRAIN_MAX, self.clients.wait()).await;
     }
 
+    async fn pulse(&self) {
+        let pauses = DropGuard::new(&self.shared.pauses, |pauses| pauses.end_pulses());
+        loop {
+            pauses.pulse();
+            tercet_os::beat::sleep(PULSE_INTERVAL).await;
+        }
+    }
+
     async fn accept(&self, listener: &TcpListener, protocol: Protocol) {
-        let (places, mut holder) = (Arc::new(Semaphore::new(self.clients_max)), self.shared.holder.clone());
+        let (places, mut view) = (Arc::new(Semaphore::new(self.clients_max)), self.shared.view.clone());
+        let queue = AcceptQueue::new(self.shared.pauses.clone());
+        let mut following = std::pin::pin!(queue.follow());
         let mut is_overdue = false;
         loop {
-            let is_held = holder.borrow_and_update().is_some();
+            let is_held = view.borrow_and_update().holder.is_some();
             is_overdue &= !is_held;
             if protocol == Protocol::Resp && !is_held && !is_overdue {
-                is_overdue = timeout(VACANCY_MAX, holder.wait_for(Option::is_some)).await.is_err();
+                is_overdue = timeout(VACANCY_MAX, view.wait_for(|view| view.holder.is_some())).await.is_err();
+                continue;
             }
             let (client, remote) = tokio::select! {
+                biased;
+                Ok(_) = view.wait_for(|view| view.holder.is_some() != is_held) => continue,
                 accepted = listener.accept() => accepted,
-                Ok(_) = holder.wait_for(|holder| holder.is_some() != is_held) => continue,
+                () = &mut following => return,
             };
             let Ok(place) = places.clone().try_acquire_owned() else { continue };
-            let shared = self.shared.clone();
+            let (shared, stale) = (self.shared.clone(), queue.accepted());
             self.clients.spawn(self.closed.clone().run_until_cancelled_owned(async move {
                 // The errors are those of a client or a holder that has left.
-                let _ = shared.serve(client, remote, protocol).await;
+                let _ = shared.serve(client, remote, protocol, stale).await;
                 drop(place);
             }));
         }
@@ -118,22 +147,33 @@ impl Standby {
 }
 
 impl Shared {
-    async fn serve(&self, client: TcpStream, remote: SocketAddr, protocol: Protocol) -> io::Result<()> {
+    async fn serve(
+        &self,
+        client: TcpStream,
+        remote: SocketAddr,
+        protocol: Protocol,
+        stale: StaleInput,
+    ) -> io::Result<()> {
         let mut start = [0; START_BYTES];
-        if protocol == Protocol::Rest {
+        if protocol == Protocol::Rest || self.must_keep_plain_out(&self.view.borrow()) {
             timeout(TIMEOUT, client.peek(&mut start)).await??;
         }
-        let (holder, reached) = (self.holder.borrow().clone(), client.local_addr()?.ip());
+        let (view, reached) = (self.view.borrow().clone(), client.local_addr()?.ip());
         let target = |protocol: Protocol| {
-            holder.as_ref().and_then(|it| Some((it.target(protocol.listener(&it.note), reached)?, &it.note)))
+            let holder = view.holder.as_ref()?;
+            Some((holder.target(protocol.listener(&holder.note), reached)?, holder.note.id))
         };
-        if let Some((target, note)) = target(protocol).filter(|_| !is_about_process(&start))
-            && let Ok(Ok(server)) = timeout(TIMEOUT, TcpStream::connect(&target.to_string())).await
+        let lacks_tls = self.must_keep_plain_out(&view) && start[0] != HANDSHAKE_RECORD;
+        let is_for_standby = is_about_process(&start) || view.lacks_database && is_get(&start, "/readyz");
+        if let Some((target, id)) = target(protocol).filter(|_| !is_for_standby && !lacks_tls)
+            && let Ok(Ok(holder)) = timeout(TIMEOUT, TcpStream::connect(&target.to_string())).await
         {
-            return self.forward(client, server, note).await;
+            return self.forward(self.pipe(client, holder, protocol, stale)?, id).await;
         }
-        // The holder's REST port may be closed to this machine while its Redis port is open.
-        let is_ready = target(Protocol::Resp).is_some() && target(Protocol::Rest).is_none();
+        // The holder's REST port may be closed to this machine, or to this client, while its Redis port is open.
+        let is_ready = !view.lacks_database
+            && target(Protocol::Resp).is_some()
+            && (lacks_tls || target(Protocol::Rest).is_none());
         // Like a frontend, a standby answers health checks that come without TLS.
         let tls = self.tls.clone().filter(|_| !start.starts_with(b"GET "));
         let answered = async {
@@ -143,24 +183,49 @@ impl Shared {
         timeout(TIMEOUT, answered).await?
     }
 
-    /// Copies bytes both ways, until the holder closes the connection or another process than that of `note` serves.
-    async fn forward(&self, client: TcpStream, server: TcpStream, note: &Note) -> io::Result<()> {
-        for stream in [&client, &server] {
+    /// Whether this process requires TLS, and the holder is not known to.
+    fn must_keep_plain_out(&self, view: &View) -> bool {
+        let terms = view.holder.as_ref().and_then(|holder| holder.note.terms());
+        self.tls.as_ref().is_some_and(Tls::is_required) && !terms.is_some_and(Terms::requires_tls)
+    }
+
+    fn pipe(
+        &self,
+        client: TcpStream,
+        holder: TcpStream,
+        protocol: Protocol,
+        stale: StaleInput,
+    ) -> io::Result<Pipe> {
+        for stream in [&client, &holder] {
             stream.set_nodelay(true)?;
             stream.set_keepalive(KEEPALIVE)?;
         }
-        let ((mut commands, mut to_client), (mut replies, mut to_server)) =
-            (io::split(client), io::split(server));
-        let input = async {
-            self.draining.run_until_cancelled(io::copy(&mut commands, &mut to_server)).await;
-            let _ = to_server.shutdown().await;
-            std::future::pending().await
-        };
-        let mut holder = self.holder.clone();
-        tokio::select! {
-            copied = io::copy(&mut replies, &mut to_client) => copied.map(drop),
-            _ = holder.wait_for(|holder| holder.as_ref().is_some_and(|it| it.note != *note)) => Ok(()),
-            () = input => Ok(()),
+        // No reply can be added to a connection that may be encrypted.
+        let is_plain_resp = protocol == Protocol::Resp && self.tls.is_none();
+        let last_reply = if is_plain_resp { format!("-{GIVEN_UP}\r\n") } else { String::new() };
+        let client = Socket::new(client, self.read_ahead.clone()).with_stale_input(stale);
+        Ok(Pipe::new(client, holder, last_reply.as_bytes()))
+    }
+
+    /// Runs a pipe until it is over, or another process serves than the one whose note has this `id`.
+    async fn forward(&self, mut pipe: Pipe, id: u64) -> io::Result<()> {
+        let (mut view, mut resumed) = (self.view.clone(), self.pauses.subscribe());
+        let mut is_draining = false;
+        loop {
+            let View { holder, is_silent, .. } = view.borrow_and_update().clone();
+            if holder.is_some_and(|holder| holder.note.id != id) {
+                return Ok(());
+            }
+            tokio::select! {
+                biased;
+                ended = poll_fn(|cx| pipe.poll(cx, is_silent)) => return ended,
+                Ok(()) = view.changed() => {}
+                Ok(()) = resumed.changed() => {}
+                () = self.draining.cancelled(), if !is_draining => {
+                    is_draining = true;
+                    pipe.end_input();
+                }
+            }
         }
     }
 }
@@ -208,6 +273,7 @@ fn response(start: &[u8], is_ready: bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::holder::tests::holder_at;
 
     #[test]
     fn a_standby_without_a_holder_is_alive_and_serves_nothing() {
@@ -218,19 +284,97 @@ mod tests {
         }
     }
 
+    /// A standby without a holder, and the listener of the holder that it may get.
+    struct Rig {
+        config: Config,
+        view: watch::Sender<View>,
+        pauses: Arc<Pauses>,
+        holder: tokio::net::TcpListener,
+    }
+
+    impl Rig {
+        async fn start() -> Self {
+            let mut config = Config::new(Vec::new());
+            (config.resp_listen, config.rest_listen) =
+                (([127, 0, 0, 1], 0).into(), ([127, 0, 0, 1], 0).into());
+            let listeners = ClientListeners::open(&mut config).await.unwrap();
+            let (view, pauses) = (watch::Sender::default(), Arc::<Pauses>::default());
+            let standby = Standby::new(&config, view.subscribe(), pauses.clone());
+            tokio::spawn(async move { standby.attend(&listeners).await });
+            Self { config, view, pauses, holder: tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap() }
+        }
+
+        fn end_vacancy(&self) {
+            self.pauses.note_pause();
+            self.view.send_modify(|view| view.holder = Some(holder_at(self.holder.local_addr().unwrap())));
+        }
+
+        /// Connects a client, and returns it with the holder's end of its pipe, once its first bytes have passed.
+        async fn connect(&self, address: SocketAddr) -> [tokio::net::TcpStream; 2] {
+            let client = send(address, "first").await;
+            let (mut forwarded, _) = self.holder.accept().await.unwrap();
+            forwarded.read_exact(&mut [0; 5]).await.unwrap();
+            [client, forwarded]
+        }
+    }
+
+    async fn send(address: SocketAddr, text: &str) -> tokio::net::TcpStream {
+        let mut client = tokio::net::TcpStream::connect(address).await.unwrap();
+        client.write_all(text.as_bytes()).await.unwrap();
+        client
+    }
+
+    async fn read_to_end(mut stream: tokio::net::TcpStream) -> String {
+        let mut text = String::new();
+        stream.read_to_string(&mut text).await.unwrap();
+        text
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_redis_client_is_told_to_retry_only_after_a_vacancy_has_lasted() {
-        let mut config = Config::new(Vec::new());
-        (config.resp_listen, config.rest_listen) = (([127, 0, 0, 1], 0).into(), ([127, 0, 0, 1], 0).into());
-        let listeners = ClientListeners::open(&mut config).await.unwrap();
-        let (_vacant, holder) = watch::channel(None);
-        let (standby, began) = (Standby::new(&config, holder), tokio::time::Instant::now());
-        let mut client = tokio::net::TcpStream::connect(config.resp_listen).await.unwrap();
-        let mut reply = String::new();
-        tokio::select! {
-            () = standby.attend(&listeners) => unreachable!("it accepts for ever"),
-            read = client.read_to_string(&mut reply) => assert!(read.is_ok()),
-        }
+        let (rig, began) = (Rig::start().await, tokio::time::Instant::now());
+        let reply = read_to_end(send(rig.config.resp_listen, "").await).await;
         assert!(reply == LOADING && began.elapsed() >= VACANCY_MAX, "{reply}");
+    }
+
+    #[tokio::test]
+    async fn input_that_has_waited_through_a_vacancy_is_forwarded_only_if_its_client_has_stayed() {
+        let rig = Rig::start().await;
+        let mut gone = send(rig.config.resp_listen, &"old".repeat(20_000)).await;
+        gone.shutdown().await.unwrap();
+        rig.end_vacancy();
+        assert_eq!(read_to_end(rig.holder.accept().await.unwrap().0).await, "");
+        assert_eq!(read_to_end(gone).await, format!("-{GIVEN_UP}\r\n"));
+
+        rig.view.send_modify(|view| view.holder = None);
+        let _stayed = send(rig.config.resp_listen, "new").await;
+        rig.end_vacancy();
+        assert_eq!(rig.holder.accept().await.unwrap().0.read_u8().await.unwrap(), b'n');
+    }
+
+    #[tokio::test]
+    async fn input_that_has_waited_through_a_pause_is_dropped_in_every_protocol() {
+        let rig = Rig::start().await;
+        rig.end_vacancy();
+        for address in [rig.config.resp_listen, rig.config.rest_listen] {
+            let [client, forwarded] = rig.connect(address).await;
+            // The standby shares this thread, so it does not run until the next wait.
+            let mut client = client.into_std().unwrap();
+            std::io::Write::write_all(&mut client, b"old").unwrap();
+            drop(client);
+            rig.pauses.note_pause();
+            assert_eq!(read_to_end(forwarded).await, "");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_connection_to_a_silent_holder_is_reset_once_its_client_has_closed() {
+        let rig = Rig::start().await;
+        rig.end_vacancy();
+        let [mut client, forwarded] = rig.connect(rig.config.resp_listen).await;
+        rig.view.send_modify(|view| view.is_silent = true);
+        client.shutdown().await.unwrap();
+        assert_eq!(read_to_end(client).await, "");
+        forwarded.ready(io::Interest::ERROR).await.unwrap();
     }
 }

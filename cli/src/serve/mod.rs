@@ -14,7 +14,7 @@ use indicatif::HumanBytes;
 use tercet_cli::output;
 use tercet_config::Config;
 use tercet_serve::{EarlierLife, Settings, WORKER_THREAD};
-use tercet_worker::sole::Sole;
+use tercet_worker::sole::{BYTES_MAX_DEFAULT, Sole};
 
 use crate::memory::Pages;
 use crate::role;
@@ -71,11 +71,11 @@ pub(crate) fn run(args: ServeArgs) -> anyhow::Result<()> {
         // This process often idles beside a developer's tests or a small application.
         role::keep_to(process.plan.as_ref(), settings.frontend.memory.headroom.clone(), Pages::Small)?;
         let ServeSettings { frontend, worker, bytes_max, beacon, .. } = settings;
-        let sole = Sole::new(&worker, Some(bytes_max))?;
+        let sole = Sole::new(&worker, Some(bytes_max.unwrap_or(BYTES_MAX_DEFAULT)))?;
         if earlier_life.is_none() && !output::is_json() {
             output::message(&banner(&sole.database(), bytes_max));
         }
-        let settings = Settings { frontend, worker, beacon, metrics, announce };
+        let settings = Settings { frontend, worker, beacon, bytes_max, metrics, announce };
         let life = Box::pin(tercet_serve::live(settings, sole, earlier_life, &shutdown)).await?;
         ended = life.filter(|_| !shutdown.is_cancelled());
         Ok(())
@@ -83,12 +83,13 @@ pub(crate) fn run(args: ServeArgs) -> anyhow::Result<()> {
     ended.map_or(Ok(()), |life| Err(again::begin(&life)))
 }
 
-fn banner(database: &str, bytes_max: u64) -> String {
+fn banner(database: &str, bytes_max: Option<u64>) -> String {
+    let unless = if bytes_max.is_some() { "" } else { ", unless an earlier start has set a limit" };
     format!(
         "Tercet {} keeps one copy of every key, in the schema `tercet` of {database}.\n{GUARANTEE}\n\
-         Its tables take at most {} there: `database-bytes-max` changes that.",
+         Its tables take at most {} there{unless}: `database-bytes-max` changes that.",
         env!("CARGO_PKG_VERSION"),
-        HumanBytes(bytes_max)
+        HumanBytes(bytes_max.unwrap_or(BYTES_MAX_DEFAULT))
     )
 }
 

@@ -7,7 +7,7 @@ use tercet_cli::datadir::random_secret;
 use tercet_config::{NEEDS_A_CLUSTER, RingWorker};
 use tercet_settings::parse::size;
 use tercet_settings::{Secret, Setting, address};
-use tercet_worker::sole::{BYTES_MAX_DEFAULT, BYTES_MAX_MIN};
+use tercet_worker::sole::BYTES_MAX_MIN;
 
 use super::frontend::{self, FrontendRole};
 use super::process::Process;
@@ -87,8 +87,8 @@ pub(crate) struct ServeSettings {
     /// The worker's settings. Its `frontends` are left to the caller, who learns the port.
     pub(crate) worker: tercet_worker::Config,
     pub(crate) process: Process,
-    /// The limit on the bytes of Tercet's tables.
-    pub(crate) bytes_max: u64,
+    /// The limit on the bytes of Tercet's tables, unless it is left out.
+    pub(crate) bytes_max: Option<u64>,
     /// Where standbys check that this process serves.
     pub(crate) beacon: SocketAddr,
 }
@@ -112,7 +112,7 @@ pub(crate) fn read(
     refuse_pipes(&mut r);
     tls::check_demands_for_clients(&mut r);
     let beacon = r.get("listen", address::listen);
-    let bytes_max = r.get(BYTES_MAX, bytes_max).unwrap_or(BYTES_MAX_DEFAULT);
+    let bytes_max = r.get(BYTES_MAX, bytes_max);
     if !r.is_set("id") {
         r.flags.insert("id".to_owned(), WORKER_ID.to_owned());
     }
@@ -174,6 +174,8 @@ fn refuse_pipes(r: &mut Reader<'_>) {
 mod tests {
     use std::collections::BTreeMap;
 
+    use tercet_worker::sole::BYTES_MAX_DEFAULT;
+
     use super::super::keys;
     use super::super::tests::flags;
     use super::*;
@@ -211,7 +213,8 @@ mod tests {
     #[test]
     fn the_limit_on_bytes_has_the_default_that_the_help_shows() {
         let shown = ServeRole::SETTINGS.iter().find(|row| row.key == BYTES_MAX).unwrap().default;
-        assert_eq!(parse(&[]).unwrap().bytes_max, parse(&[(BYTES_MAX, shown)]).unwrap().bytes_max);
+        assert_eq!(parse(&[(BYTES_MAX, shown)]).unwrap().bytes_max, Some(BYTES_MAX_DEFAULT));
+        assert_eq!(parse(&[]).unwrap().bytes_max, None);
         assert!(parse(&[(BYTES_MAX, "1MiB")]).unwrap_err().contains("at least"));
     }
 

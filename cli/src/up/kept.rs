@@ -70,6 +70,8 @@ impl Kept {
         supplied.extend(args.tls.keep_in(options)?);
         settings.check_tls(&args.tls)?;
         settings.frontend.keep_in(passed_on);
+        // Only the cluster knows whether CONFIG SET has made this limit one that evicts keys, and so must not be kept.
+        passed_on.remove("maxmemory");
         // Without this setting, the holders of certificates would act as `default`, which may have more rights.
         if settings.frontend.certificate_user != NameField::Off {
             passed_on.insert(CERTIFICATE_USER.to_owned(), settings.frontend.certificate_user.to_string());
@@ -212,6 +214,15 @@ mod tests {
     }
 
     #[test]
+    fn no_setting_of_eviction_is_supplied_again() {
+        let (_temp, dir) = directory();
+        for line in ["TERCET_MAXMEMORY=7", "TERCET_MAXMEMORY=7 TERCET_MAXMEMORY_POLICY=allkeys-lru"] {
+            start(&dir, line);
+            assert_eq!(start(&dir, ""), Default::default());
+        }
+    }
+
+    #[test]
     fn logins_by_certificate_outlast_a_restart_with_or_without_their_setting() {
         let (_temp, dir) = directory();
         let (by_name, note) = ("TERCET_TLS_AUTH_CLIENTS_USER=CN", "--tls, --tls-auth-clients");
@@ -266,14 +277,14 @@ mod tests {
         drop(dir.take(0o700).unwrap());
         dir.set_password(Some("hunter2")).unwrap();
         let record = r#"{"archive":{"value":"--archive /gone","lost_at":5},"frontends":{"value":"--frontends 2"},
-            "password":{"value":"--password-file /p"},"maxmemory":{"value":"TERCET_MAXMEMORY=7"},
+            "password":{"value":"--password-file /p"},"databases":{"value":"TERCET_DATABASES=7"},
             "tls-cert":{"value":"--tls-cert '/a b' --tls-key '/it'\\''s'"},"tls-client-ca":{"value":"--tls-auth-clients"}}"#;
         dir.write("protections.json", record.as_bytes(), 0o600).unwrap();
         for _ in 0..2 {
             let (note, passed) = start(&dir, "");
             let options = r"the password, --frontends 2, --tls, --tls-auth-clients, --tls-cert '/a b', --tls-key '/it'\''s',";
             assert!(note.starts_with(options), "{note}");
-            assert_eq!(passed, "MAXMEMORY=7");
+            assert_eq!(passed, "DATABASES=7");
         }
     }
 }

@@ -1,5 +1,7 @@
 //! `tercet serve` on a PostgreSQL that belongs to somebody else: see docs/serve.md.
 
+mod standby;
+
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Stdio;
@@ -78,10 +80,15 @@ struct Serve {
 
 impl Serve {
     fn spawn(url: &str, args: &[&str]) -> Self {
+        Self::spawn_on(url, &[args, &FREE_PORTS].concat())
+    }
+
+    /// Starts a process whose `args` name its ports.
+    fn spawn_on(url: &str, args: &[&str]) -> Self {
         let (home, log) =
             (tempfile::tempdir().expect("a directory"), tempfile::NamedTempFile::new().expect("a file"));
 
-        let mut command = Command::from(command(&[&["serve"], args, &FREE_PORTS].concat()));
+        let mut command = Command::from(command(&[&["serve"], args].concat()));
         command
             .env_remove("TERCET_WRITERS")
             .env("DATABASE_URL", url)

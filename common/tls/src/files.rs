@@ -74,6 +74,12 @@ pub(crate) struct Contents {
     ca: Vec<u8>,
 }
 
+impl Contents {
+    pub(crate) fn authorities(&self) -> Vec<CertificateDer<'static>> {
+        CertificateDer::pem_slice_iter(&self.ca).flatten().collect()
+    }
+}
+
 pub(crate) struct Loaded {
     pub(crate) contents: Contents,
     /// The configuration for accepting connections. `None` if this side has no certificate of its own.

@@ -23,7 +23,7 @@ const HANDSHAKES_MAX: usize = 10_000;
 /// and the peer might never see why it was refused.
 const LINGER: Duration = Duration::from_secs(1);
 /// The first byte that a TLS client sends. No RESP, HTTP or gRPC request starts with it.
-const HANDSHAKE_RECORD: u8 = 0x16;
+pub const HANDSHAKE_RECORD: u8 = 0x16;
 
 /// The most bytes of a plain peer's first line that are read to recognize a health check.
 const PROBE_LINE_BYTES_MAX: usize = 64;

@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, ServerConfig};
 use tercet_monitoring::symptom::{Name, Symptom};
 use time::OffsetDateTime;
@@ -78,6 +79,11 @@ impl Tls {
 
     pub fn files(&self) -> &Files {
         &self.shared.files
+    }
+
+    /// Returns the certificates of the authorities that are trusted at present, without those of the system.
+    pub fn authorities(&self) -> Vec<CertificateDer<'static>> {
+        self.shared.loaded.lock().contents.authorities()
     }
 
     /// Rereads the files at once. After an error the previous certificates stay in use.

@@ -3,6 +3,9 @@
 //!
 //! A frontend that leaves such a setting out takes the cluster's value. If that value is of no use without the files or
 //! credentials of a machine, the frontend must not serve. The password is kept as a hash, beside the users.
+//!
+//! A setting that deletes data ends when it is left out. So `maxmemory-policy` is never kept, and `maxmemory` only while it
+//! refuses writes instead of evicting keys.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,10 +13,13 @@ use std::path::PathBuf;
 use tercet_settings::{Invalid, Settings};
 
 use crate::shared::as_seconds;
-use crate::{Config, Location, parse};
+use crate::{Config, EvictionPolicy, Location, parse};
 
 /// The value that takes a kept setting away, if no number or other word does.
 pub const OFF: &str = "off";
+
+const LIMIT: &str = "maxmemory";
+const POLICY: &str = "maxmemory-policy";
 
 /// The values of kept settings by their names, each as a user would write it. One for certificates only says that
 /// there are some.
@@ -46,8 +52,7 @@ impl Config {
             ("value-bytes-max", if_changed!(value_bytes_max)),
             ("collection-len-max", if_changed!(collection_len_max)),
             ("collection-bytes-max", if_changed!(collection_bytes_max)),
-            ("maxmemory", if_changed!(dataset_bytes_max)),
-            ("maxmemory-policy", if_changed!(eviction_policy)),
+            (LIMIT, if_changed!(dataset_bytes_max).filter(|_| !self.evicts())),
             ("notify-keyspace-events", if_changed!(keyspace_events)),
             ("scrub-interval", if_so(scrubs_more, &as_seconds(&self.scrub_interval))),
             ("snapshot-dir", self.snapshot_dir.as_ref().map(|dir| dir.display().to_string())),
@@ -59,6 +64,16 @@ impl Config {
         ]
     }
 
+    fn evicts(&self) -> bool {
+        self.eviction_policy != EvictionPolicy::NoEviction
+    }
+
+    /// Whether keys would be evicted at the limit in `kept`, or have been. Only the settings of another frontend and those
+    /// of storage format 16 or earlier name a policy.
+    fn evicts_at_limit_in(&self, kept: &KeptValues) -> bool {
+        self.evicts() || kept.contains_key(POLICY)
+    }
+
     /// Returns the values that a cluster keeps of this configuration.
     pub fn kept_values(&self) -> KeptValues {
         self.values_to_keep().into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect()
@@ -66,11 +81,19 @@ impl Config {
 
     /// Whether the user has given this setting a value, which may be the default.
     pub fn states(&self, key: &str) -> bool {
-        self.stated.contains(key) || self.kept_values().contains_key(key)
+        self.stated.contains(key)
+            || match key {
+                LIMIT => self.dataset_bytes_max > 0,
+                POLICY => self.evicts(),
+                _ => self.kept_values().contains_key(key),
+            }
     }
 
     /// Changes the values in `kept` to those that this configuration states, and leaves the others as they are.
     pub fn keep_in(&self, kept: &mut KeptValues) {
+        if self.evicts_at_limit_in(kept) {
+            kept.retain(|key, _| key != LIMIT && key != POLICY);
+        }
         kept.retain(|key, _| !self.stated.contains(key.as_str()));
         kept.extend(self.kept_values());
     }
@@ -97,6 +120,7 @@ impl Config {
                 "value-bytes-max" if alone.value_bytes_max > self.value_bytes_max => {
                     lack(&format!("`{key}` {value}"), &self.value_bytes_max.to_string());
                 }
+                LIMIT if self.evicts_at_limit_in(kept) => {}
                 _ if is_kept => completed.set(key, value).expect("the same text was valid before"),
                 _ => {}
             }
@@ -118,14 +142,13 @@ mod tests {
     use super::*;
 
     /// A value for each setting that a frontend can take over, and the value that takes it away.
-    const TAKEN_OVER: [(&str, &str, &str); 14] = [
+    const TAKEN_OVER: [(&str, &str, &str); 13] = [
         ("debug-commands", "none", "sleep"),
         ("databases", "32", "16"),
         ("value-bytes-max", "1MiB", "64MiB"),
         ("collection-len-max", "1000", "1000000000"),
         ("collection-bytes-max", "1TiB", "64GiB"),
         ("maxmemory", "1GiB", "0"),
-        ("maxmemory-policy", "allkeys-lru", "noeviction"),
         ("notify-keyspace-events", "Ex", ""),
         ("scrub-interval", "1500ms", "7d"),
         ("snapshot-dir", "/saves", "off"),
@@ -176,6 +199,21 @@ mod tests {
             assert!(refusal.ends_with(&format!("`--{key} {away}`")), "{refusal}");
             assert_eq!(stating([(key, away)]).completed(&kept).unwrap().kept_values(), KeptValues::new());
         }
+    }
+
+    #[test]
+    fn eviction_ends_with_either_of_its_settings() {
+        let (limit, policy) = ((LIMIT, "7"), (POLICY, "allkeys-lru"));
+        let of_format_16 = KeptValues::from([limit, policy].map(|(key, value)| (key.into(), value.into())));
+        for mut kept in [of_format_16, stating([limit, policy]).kept_values()] {
+            for config in [stating([]), stating([limit]), stating([policy])] {
+                assert_eq!(format!("{:?}", config.completed(&kept).unwrap()), format!("{config:?}"));
+            }
+            stating([]).keep_in(&mut kept);
+            assert_eq!(kept, KeptValues::new());
+        }
+        let of_refusing_store = stating([limit]).kept_values();
+        assert_eq!(stating([policy]).completed(&of_refusing_store).unwrap().dataset_bytes_max, 0);
     }
 
     #[test]

@@ -271,11 +271,13 @@ impl Driver {
         let status = contacts::status_of(id, polled.as_ref(), self.me);
         if let Some(report) = polled.as_ref().filter(|_| status != PeerStatus::Replaced) {
             let is_upstream = self.upstream.as_ref().is_some_and(|it| it.tenure.0.incarnation == id);
-            if is_upstream
-                && self.may_relay_to(report)
-                && let Some(upstream) = &mut self.upstream
-            {
-                upstream.hear(report, &self.shared.config);
+            if is_upstream {
+                let checked = self.check_terms(report);
+                match (&mut self.upstream, checked) {
+                    (Some(upstream), Ok(())) => upstream.hear(report, &self.shared.config),
+                    (Some(upstream), Err(reason)) => upstream.withhold(reason),
+                    (None, _) => {}
+                }
             }
             let is_leader = self.claim.as_ref().is_some_and(|claim| claim.incarnation == id.0);
             if report.handover_state.is_some() && (is_leader || self.handover_state.is_none()) {

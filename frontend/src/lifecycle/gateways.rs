@@ -209,7 +209,7 @@ impl Instance {
         };
         let coordinator = coordinator.with_pools(config.pools);
         let gateway = Arc::new(Gateway::new(config.clone(), coordinator, &TABLE, config.resp_listen.port()));
-        gateway.users.begin(shared.config.clone(), shared.started_at);
+        gateway.users.begin(shared.config.clone(), shared.dates.clone());
         let _neighbours = AbortOnDropHandle::new(tokio::spawn(vital(neighbours::run(gateway.clone()))));
         let gateways = Gateways::new(gateway, prometheus);
         gateways.spawn(gateways.resp.users.clone().follow_password());

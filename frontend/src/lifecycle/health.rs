@@ -52,6 +52,7 @@ impl Driver {
             ));
         }
         own.extend(config.tls.iter().chain(&config.cluster_tls).flat_map(Tls::symptoms));
+        own.extend(self.retention_symptom());
         own.extend(tercet_os::dns::trouble().map(|cause| Symptom::new(Name::SlowDns, cause)));
         own.extend(self.isolation().map(|cause| Symptom::new(Name::FrontendCutOff, cause)));
         (self.health.symptoms, self.health.examined_at) = (own, now);

@@ -1,20 +1,18 @@
-//! Acts on the comparison of this frontend's settings with [those that its cluster keeps](tercet_session::kept): it
+//! Acts on the comparison of this frontend's settings with [those that its cluster keeps](tercet_users::kept): it
 //! goes on, begins again with the cluster's values, or ends the process.
 //!
-//! New gateways compare before they serve. A standby cannot read the record, so before it first relays clients, it
-//! compares with the active frontend, which has all kept values.
+//! New gateways compare before they serve. A standby cannot read the record, so it goes by the active frontend's
+//! [`Terms`].
 
 use std::sync::Arc;
 
-use tercet_config::{Config, KeptValues, LeftOut};
+use tercet_common::UnixMillis;
+use tercet_config::{Config, LeftOut};
 use tercet_proto::frontends::{Phase, Report};
 use tercet_session::kept::Verdict;
 
-use super::Driver;
-
-fn settings_in(report: &Report) -> impl Iterator<Item = (String, String)> {
-    report.settings.iter().flat_map(|all| &all.changed).map(|it| (it.name.clone(), it.value.clone()))
-}
+use super::terms::{Standing, Terms, covers_password};
+use super::{Driver, settings};
 
 impl Driver {
     /// Carries out the gateways' verdict, if they have one.
@@ -36,24 +34,29 @@ impl Driver {
         }
     }
 
-    /// Whether this frontend may relay clients to the one that has sent this report.
-    pub(super) fn may_relay_to(&mut self, active: &Report) -> bool {
-        if !self.has_compared && active.phase() == Phase::Active {
-            self.has_compared = true;
-            let mut kept = KeptValues::from_iter(settings_in(active));
-            // A report says only whether there is such a directory.
-            kept.remove("snapshot-dir");
-            match self.shared.config.completed(&kept) {
-                Ok(config) => self.take_over(config.into()),
-                Err(left_out) => self.refuse(left_out),
+    /// Fails with the reason unless this frontend may relay clients to the one that has sent this report.
+    ///
+    /// A frontend that could not take over ends if it has only just started. Later it stays, because the other one may be
+    /// at fault, but it is not ready.
+    pub(super) fn check_terms(&mut self, active: &Report) -> Result<(), String> {
+        if active.phase() == Phase::Active {
+            let terms = Terms::of(active, None);
+            let is_first = !std::mem::replace(&mut self.has_compared, true);
+            let covers_password = covers_password(active, &self.shared.dates, UnixMillis::now());
+            match terms.judge(&self.shared.config, covers_password) {
+                Standing::Ready(config) if is_first => self.take_over(config.into()),
+                Standing::Ready(_) => {}
+                Standing::Stricter(demand) => return Err(demand.to_owned()),
+                Standing::Refused(left_out) if is_first => self.refuse(left_out),
+                Standing::Refused(left_out) => return Err(left_out.to_string()),
             }
         }
-        self.shared.refusal.get().is_none()
+        self.shared.refusal.get().map_or(Ok(()), |left_out| Err(left_out.to_string()))
     }
 
     /// Tells the gateway the settings of all frontends, for CONFIG SET.
     pub(super) fn note_reported_settings(&self) {
-        let reported = self.placement.frontends.iter().flat_map(settings_in).collect();
+        let reported = self.placement.frontends.iter().flat_map(settings::listed_in).collect();
         self.instance.gateways.resp.users.kept.note_reported(reported);
     }
 
@@ -63,7 +66,7 @@ impl Driver {
         {
             tracing::info!(setting, value, "this setting is left out, so the cluster's value applies");
         }
-        self.settings = super::settings::to_wire(&config);
+        self.settings = settings::to_wire(&config);
         self.config = config;
     }
 

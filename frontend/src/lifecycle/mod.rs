@@ -34,6 +34,7 @@ mod retention;
 mod service;
 mod settings;
 mod tenure;
+mod terms;
 #[cfg(test)]
 mod tests;
 mod watchdog;
@@ -43,7 +44,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tercet_common::{Incarnation, UnixMillis};
+use tercet_common::Incarnation;
 use tercet_config::{Config, LeftOut};
 use tercet_coordinator::shards::Shards;
 use tercet_hub::ledger::Ledger;
@@ -52,6 +53,7 @@ use tercet_resp::server::drain_timeout;
 use tercet_resp::socket::read_ahead_budget;
 use tercet_ring::ClusterIdentity;
 use tercet_session::abandonment::Pauses;
+use tercet_session::acl::{SettingDates, Users};
 use tercet_session::budget::Budget;
 use tercet_session::replies::Replies;
 use tokio::sync::{Notify, mpsc, watch};
@@ -63,7 +65,9 @@ pub(crate) use self::driver::Driver;
 use self::gateways::Gateways;
 use self::liveness::CommandThreads;
 use self::relay::uplink::Uplink;
+pub use self::retention::{RETENTION_LIFETIME, Retention};
 pub(crate) use self::service::routes;
+pub use self::terms::{Standing, Terms};
 
 /// The maximum number of other frontends' reports that may wait for the driver. More are dropped, which is harmless
 /// because they are repeated. It also bounds how many frontends are tracked by name.
@@ -101,7 +105,8 @@ enum Route {
 pub(crate) struct Shared {
     /// The settings that the process was started with, without those that the cluster keeps.
     config: Arc<Config>,
-    started_at: UnixMillis,
+    /// The dates of those settings.
+    dates: SettingDates,
     /// The reason why this frontend must not serve, once it has found one. It then stops.
     pub(crate) refusal: OnceLock<LeftOut>,
     pub(crate) commands: CommandThreads,
@@ -118,6 +123,8 @@ pub(crate) struct Shared {
     /// Whether this frontend is isolated, so that it refuses clients and closes their connections. See
     /// [`clients::ClientPlan::is_cut_off`].
     is_cut_off: watch::Sender<bool>,
+    /// Whether `tercet serve` has yet to store its settings and say that it is ready. `/readyz` waits for that.
+    pub(crate) is_unannounced: watch::Sender<bool>,
     /// Cancelled when the listeners are to close: the process is stopping, and has handed over if it could.
     closing: CancellationToken,
     /// Wakes the driver, so that it takes a step before its next tick.
@@ -133,7 +140,7 @@ pub(crate) struct Shared {
 impl Shared {
     /// Creates the shared state, and the receiver of other frontends' reports that must be passed to [`Driver::run`].
     /// It must be called on the command threads' runtime.
-    pub(crate) fn new(config: Arc<Config>) -> (Arc<Self>, mpsc::Receiver<Report>) {
+    pub(crate) fn dated(config: Arc<Config>, dates: SettingDates) -> (Arc<Self>, mpsc::Receiver<Report>) {
         let (heard, reports) = mpsc::channel(REPORTS_MAX);
         let read_ahead = read_ahead_budget(&config.memory);
         let relay_ledger = Ledger::default();
@@ -141,7 +148,7 @@ impl Shared {
         let commands = CommandThreads::current();
         let shared = Self {
             config,
-            started_at: UnixMillis::now(),
+            dates,
             refusal: OnceLock::new(),
             pauses: commands.pauses.clone(),
             commands,
@@ -151,6 +158,7 @@ impl Shared {
             placement: Mutex::default(),
             heard,
             is_cut_off: watch::Sender::new(false),
+            is_unannounced: watch::Sender::new(false),
             closing: CancellationToken::new(),
             changed: Notify::new(),
             ending: TaskTracker::new(),
@@ -160,10 +168,37 @@ impl Shared {
         (Arc::new(shared), reports)
     }
 
+    /// Creates the shared state like [`Self::dated`], for settings that are new.
+    #[cfg(test)]
+    fn new(config: Arc<Config>) -> (Arc<Self>, mpsc::Receiver<Report>) {
+        Self::dated(config.clone(), SettingDates::now(&config))
+    }
+
+    /// Records that clients may have waited in the listeners' queues before this frontend started.
+    pub(crate) fn note_vacancy(&self) {
+        self.pauses.note_pause();
+    }
+
+    /// Returns the terms on which this frontend serves, as of its last report.
+    pub(crate) fn terms(&self) -> Terms {
+        Terms::of(&self.report.borrow(), self.config.tls.as_ref())
+    }
+
+    /// Returns the users of this frontend's own gateways.
+    pub(crate) fn users(&self) -> Option<Arc<Users>> {
+        Some(self.own.borrow().as_ref()?.resp.users.clone())
+    }
+
     /// Waits until commands go to this frontend's own gateways.
     pub(crate) async fn active(self: Arc<Self>) {
         // Never an error: `self` holds the sender.
         let _ = self.route.subscribe().wait_for(|route| matches!(route, Route::Local(_))).await;
+    }
+
+    /// Waits until this process has been announced, or is closing.
+    async fn announced(&self) {
+        let mut is_unannounced = self.is_unannounced.subscribe();
+        self.closing.run_until_cancelled(async { _ = is_unannounced.wait_for(|is_so| !is_so).await }).await;
     }
 
     /// Waits until `is_busy` returns false, for up to `limit` or the drain timeout, whichever is longer. Once the

@@ -106,6 +106,18 @@ impl Upstream {
         }
     }
 
+    /// Relays nothing to the upstream frontend, for this reason, until its next report is [heard](Self::hear).
+    pub(super) fn withhold(&mut self, reason: String) {
+        if self.error.as_ref() != Some(&reason) {
+            tracing::warn!(reason, "this standby relays no clients, and is not ready");
+        }
+        self.error = Some(reason);
+        self.connecting = None;
+        if let Some(uplink) = self.uplink.take() {
+            uplink.give_up();
+        }
+    }
+
     /// Handles a report from the upstream frontend, which may have a new incarnation after a hand-over. If it is active
     /// and there is no uplink, this begins to connect one.
     pub(super) fn hear(&mut self, report: &Report, config: &Config) {

@@ -17,7 +17,7 @@ use tercet_ring::{Member, RingConfig};
 
 use super::election::Workers;
 use super::tenure::TenureHandle;
-use super::{Driver, retention, wire};
+use super::{Driver, terms, wire};
 
 /// A worker's test commit counts as slow once it has run for this long. While most workers have a slow commit, no
 /// frontend can claim the cluster or recover its log.
@@ -48,6 +48,11 @@ impl Driver {
         let hears = self.running().filter_map(|held| {
             Some(held.cluster.hears_majority()).filter(|hears| *hears || !held.is_linking())
         });
+        let (mut settings, gateway) = (self.settings.clone(), &self.instance.gateways.resp);
+        settings.changed.extend((!gateway.demands_password()).then(terms::no_password));
+        settings
+            .changed
+            .extend((phase == Phase::Active).then(|| terms::passwords(gateway.users.passwords())));
         Report {
             name: config.name.clone().unwrap_or_else(|| self.address()),
             address: self.address(),
@@ -60,8 +65,8 @@ impl Driver {
             has_workers: hears.max().unwrap_or(self.workers.are_alive),
             is_stopping: self.is_stopping,
             claim: self.claim.clone(),
-            keeping: Some(retention::of(&self.config)),
-            settings: Some(self.settings.clone()),
+            keeping: Some(self.own_retention()),
+            settings: Some(settings),
             clock_skew_seconds: self.membership.clock_skew(),
             cluster_identity: self.ring.as_ref().and_then(|ring| Some(ring.identity?.0)),
             symptoms: tercet_proto::symptom::to_wire(&self.health.symptoms),

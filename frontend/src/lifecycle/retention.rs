@@ -2,52 +2,63 @@
 //! `archive-retention`.
 //!
 //! One frontend with a wrong value would apply it at the next failover, and nobody could undo that. So each frontend
-//! applies the values that keep the most data, among its own and those in the others' reports.
+//! applies the values that keep the most data, among its own and those in the others' reports. A process of
+//! `tercet serve` has no peers while it serves, and goes by the processes for which it has stood by.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tercet_config::{Config, EvictionPolicy};
+use serde::{Deserialize, Serialize};
+use tercet_config::EvictionPolicy;
+use tercet_monitoring::symptom::{Name, Symptom};
 use tercet_proto::frontends::{Evictable, Keeping};
 
 use super::{Driver, REPORTS_MAX};
 
 /// How long another frontend's retention settings still count after its last report, when it has failed or was retired.
-const LIFETIME: Duration = Duration::from_secs(24 * 3_600);
+pub const RETENTION_LIFETIME: Duration = Duration::from_hours(24);
 /// The retention settings under which nothing is evicted or trimmed.
 const EVERYTHING: Keeping =
     Keeping { dataset_bytes: u64::MAX, archive_seconds: u64::MAX, evictable: Evictable::None as i32 };
 
-/// Returns the settings in `config` that decide how much data is kept, in the form in which reports carry them.
-pub(super) fn of(config: &Config) -> Keeping {
-    let evictable = match config.eviction_policy {
-        EvictionPolicy::NoEviction => Evictable::None,
-        EvictionPolicy::Volatile(_) => Evictable::Volatile,
-        EvictionPolicy::AllKeys(_) => Evictable::All,
-    };
-    Keeping {
-        evictable: evictable.into(),
-        dataset_bytes: if config.dataset_bytes_max > 0 { config.dataset_bytes_max as u64 } else { u64::MAX },
-        archive_seconds: config.archive.as_ref().map_or(0, |_| config.archive_retention.as_secs()),
+const SPARING: &str = "the process that served before kept more data, so its `maxmemory`, `maxmemory-policy` or \
+                       `archive-retention` applies for a day. CONFIG SET changes the first two at once";
+
+/// The settings that decide how much data a process keeps. This is [`Keeping`] in a form that can be stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Retention {
+    dataset_bytes: u64,
+    archive_seconds: u64,
+    evictable: i32,
+}
+
+impl From<Keeping> for Retention {
+    fn from(Keeping { dataset_bytes, archive_seconds, evictable }: Keeping) -> Self {
+        Self { dataset_bytes, archive_seconds, evictable }
     }
 }
 
-/// The retention settings of the other frontends by name, each with the time at which it was last reported. Pure.
+/// The retention settings of the other frontends. Pure.
 #[derive(Default)]
-pub(super) struct PeerRetention(BTreeMap<String, (Keeping, Duration)>);
+pub(super) struct PeerRetention {
+    /// The settings by the frontends' names, each with the time until which they count.
+    heard: BTreeMap<String, (Keeping, Duration)>,
+    /// Whether they keep data that this frontend's own settings would delete.
+    is_sparing: bool,
+}
 
 impl PeerRetention {
     fn hear(&mut self, name: &str, keeping: Keeping, now: Duration) {
-        if self.0.len() < REPORTS_MAX || self.0.contains_key(name) {
-            self.0.insert(name.to_owned(), (keeping, now));
+        if self.heard.len() < REPORTS_MAX || self.heard.contains_key(name) {
+            self.heard.insert(name.to_owned(), (keeping, now + RETENTION_LIFETIME));
         }
     }
 
     /// Returns the settings that keep the most data, among `own` and the other frontends'. Forgets those that are older
-    /// than [`LIFETIME`].
+    /// than [`RETENTION_LIFETIME`].
     fn most(&mut self, own: Keeping, now: Duration) -> Keeping {
-        self.0.retain(|_, (_, heard_at)| now < *heard_at + LIFETIME);
-        self.0.values().fold(own, |most, (other, _)| Keeping {
+        self.heard.retain(|_, (_, until)| now < *until);
+        self.heard.values().fold(own, |most, (other, _)| Keeping {
             evictable: most.evictable.min(other.evictable),
             dataset_bytes: most.dataset_bytes.max(other.dataset_bytes),
             archive_seconds: most.archive_seconds.max(other.archive_seconds),
@@ -56,10 +67,46 @@ impl PeerRetention {
 }
 
 impl Driver {
+    /// Lets the retention settings of the processes that have served before count, each for the given time.
+    pub(crate) fn succeed(&mut self, predecessors: Vec<(Retention, Duration)>) {
+        for (nth, (retention, until)) in predecessors.into_iter().enumerate() {
+            let Retention { dataset_bytes, archive_seconds, evictable } = retention;
+            let keeping = Keeping { dataset_bytes, archive_seconds, evictable };
+            self.peer_retention.heard.insert(format!("predecessor {nth}"), (keeping, until));
+        }
+    }
+
+    /// Returns this frontend's own retention settings. Values of CONFIG SET count in their place, because a successor with
+    /// a new setting drops those.
+    pub(super) fn own_retention(&self) -> Keeping {
+        let (gateway, config) = (&self.instance.gateways.resp, &self.config);
+        let is_ordered = |name: &str| gateway.parameters.lock().contains_key(name);
+        let present = gateway.hub().size_limit().settings();
+        let policy = if is_ordered("maxmemory-policy") { present.policy } else { config.eviction_policy };
+        let limit =
+            if is_ordered("maxmemory") { present.bytes_max as u64 } else { config.dataset_bytes_max as u64 };
+        let evictable = match policy {
+            EvictionPolicy::NoEviction => Evictable::None,
+            EvictionPolicy::Volatile(_) => Evictable::Volatile,
+            EvictionPolicy::AllKeys(_) => Evictable::All,
+        };
+        Keeping {
+            evictable: evictable.into(),
+            dataset_bytes: if limit > 0 { limit } else { u64::MAX },
+            archive_seconds: config.archive.as_ref().map_or(0, |_| config.archive_retention.as_secs()),
+        }
+    }
+
+    /// Returns a symptom while a predecessor's settings apply in `tercet serve`. A cluster compares its frontends instead.
+    pub(super) fn retention_symptom(&self) -> Option<Symptom> {
+        (self.config.has_one_database && self.peer_retention.is_sparing)
+            .then(|| Symptom::new(Name::SettingsDiffer, SPARING))
+    }
+
     /// Records the retention settings in the other frontends' reports, and applies the ones that keep the most data to
     /// eviction and the archive.
     pub(super) fn reconcile_retention(&mut self, now: Duration) {
-        let own = of(&self.config);
+        let own = self.own_retention();
         // The leader of several shards lists the frontends that this one does not poll.
         let listed = self.placement.frontends.iter().filter(|it| it.incarnation != self.me.0);
         for report in listed.chain(self.peers.alive()) {
@@ -70,7 +117,7 @@ impl Driver {
         // After a start of all frontends, the others report only once one leads. Delete nothing until they have had the
         // time.
         let is_early = self.workers.know_another
-            && self.peer_retention.0.is_empty()
+            && self.peer_retention.heard.is_empty()
             && self.held.values().all(|held| held.is_linking());
         let most = if is_early { EVERYTHING } else { self.peer_retention.most(own, now) };
         self.held
@@ -92,6 +139,9 @@ impl Driver {
             // With a limit and no eviction, one wrong standby would stop the writes of a full cache.
             wanted.bytes_max = if is_disputed { 0 } else { i64::try_from(most.dataset_bytes).unwrap_or(0) };
         }
+        self.peer_retention.is_sparing = is_disputed
+            || !ordered.contains_key("maxmemory") && most.dataset_bytes > own.dataset_bytes
+            || self.config.archive.is_some() && most.archive_seconds > own.archive_seconds;
         if wanted != present {
             gateway.hub().change_size_limit(|limit| {
                 (limit.bytes_max, limit.policy) = (wanted.bytes_max, wanted.policy)
@@ -117,6 +167,6 @@ mod tests {
         assert_eq!(others.most(own, now), keeping(u64::MAX, 30));
         others.hear("a", own, now);
         assert_eq!(others.most(own, now), keeping(20, 30));
-        assert_eq!(others.most(own, LIFETIME), own);
+        assert_eq!(others.most(own, RETENTION_LIFETIME), own);
     }
 }

@@ -3,7 +3,7 @@
 
 use std::sync::LazyLock;
 
-use tercet_config::{Config, SharedSetting};
+use tercet_config::{Config, KeptValues, SharedSetting};
 use tercet_coordinator::health::frontend_part;
 use tercet_monitoring::symptom::{Name, Symptom};
 use tercet_proto::frontends::{Report, Setting, Settings};
@@ -18,6 +18,31 @@ static DEFAULTS: LazyLock<Vec<SharedSetting>> = LazyLock::new(|| Config::new(Vec
 pub(super) fn to_wire(config: &Config) -> Settings {
     let changed = config.shared_settings().into_iter().filter(|setting| !DEFAULTS.contains(setting));
     Settings { changed: changed.map(|it| Setting { name: it.name.to_owned(), value: it.value }).collect() }
+}
+
+/// Returns the names and values of the settings in a report.
+pub(super) fn listed_in(report: &Report) -> impl Iterator<Item = (String, String)> {
+    report.settings.iter().flat_map(|all| &all.changed).map(|it| (it.name.clone(), it.value.clone()))
+}
+
+pub(super) fn is_secret(name: &str) -> bool {
+    DEFAULTS.iter().any(|setting| setting.name == name && setting.is_secret)
+}
+
+/// Returns a sentence for each setting of `own`, except for secrets, that differs from the serving process's. `changed`
+/// has those of its settings that do not have their default.
+pub(super) fn differences_from(own: &Config, changed: &KeptValues) -> Vec<String> {
+    let difference = |(own, default): (SharedSetting, &SharedSetting)| {
+        let (name, theirs) = (own.name, changed.get(own.name).unwrap_or(&default.value));
+        (!own.is_secret && own.value != *theirs).then(|| {
+            format!(
+                "its `{name}` is {}, but that of the serving process is {}",
+                shown(&own.value),
+                shown(theirs)
+            )
+        })
+    };
+    own.shared_settings().into_iter().zip(&*DEFAULTS).filter_map(difference).collect()
 }
 
 /// Returns a symptom for each setting of each frontend that differs from the value of most frontends. Among equally

@@ -42,7 +42,7 @@ pub(crate) use postgres::schema::MEND;
 #[cfg(feature = "testing")]
 pub use postgres::sole::SILENCE_MAX;
 pub use reserve::Reserve;
-pub use sole::{Applicant, SoleStore};
+pub use sole::{Applicant, Login, SoleStore};
 pub use tercet_common::RowId;
 use tercet_common::body::{self, Holder};
 use tercet_common::damage::{Condition, Holes};

@@ -10,6 +10,8 @@ pub trait SoleStore: Store {
     fn name(&self) -> String;
     /// Connects to the database, and checks that its server may be used.
     fn applicant(&self) -> StoreFuture<'_, Box<dyn Applicant + '_>>;
+    /// Changes the limit on the schema's bytes for the next [`Store::open`]. A store without a limit gets none.
+    fn set_bytes_max(&self, _bytes_max: u64) {}
     /// Adapts the worker's settings to this store.
     fn fit(&self, config: Config) -> Config;
     /// Returns the number of the journal's table, once the store has been opened.
@@ -23,9 +25,24 @@ pub trait SoleStore: Store {
     fn damage(&self) -> Option<String>;
 }
 
+/// The way in which a process enters its database. Applications use it to keep their environments apart.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Login {
+    /// The database's name and OID.
+    pub database: String,
+    /// The role, and the `search_path` that the connection string asks for.
+    pub account: String,
+    /// The schema in which an application with this login would keep its tables. Tercet makes no other use of it.
+    pub schema: String,
+}
+
 /// A connection that waits for the database's lock. The lock lasts until the connection ends, which the database brings
 /// about if the connection is silent for too long.
 pub trait Applicant: Send + Sync {
+    /// Returns the login of this connection. A database without roles and schemas has only one.
+    fn login(&self) -> Login {
+        Login::default()
+    }
     /// Returns whether this connection has got the lock, and the latest holder's note.
     fn try_lock(&self) -> StoreFuture<'_, (bool, Option<String>)>;
     /// Looks at the schema, which another process may be using.

@@ -7,7 +7,7 @@ use tercet_config::Config;
 use tercet_coordinator::{Coordinator, OpError};
 
 use crate::document::Document;
-use crate::kept::record::{LASTING, Record};
+use crate::kept::record::{LASTING, Override, Record};
 
 /// Converts the record of protections, which storage formats 13 to 15 have, to the first record of kept settings.
 /// `given` has the settings of the frontend that does so.
@@ -29,7 +29,7 @@ pub(crate) async fn read_protections(coordinator: &Coordinator, given: &Config) 
         if let Some(value) = record.settings.remove(&format!("CONFIG SET {}", lasting.parameter)) {
             // Those formats record neither defaults nor `clients-max`.
             let own = (!record.settings.contains_key(lasting.setting)).then(|| (lasting.value)(given));
-            record.set(lasting, &value, own);
+            record.set(lasting, Override { value, over: own.into_iter().collect(), ..Override::default() });
         }
     }
     Ok(record)

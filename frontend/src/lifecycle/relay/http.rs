@@ -89,6 +89,9 @@ async fn route(shared: &Arc<Shared>, request: Request) -> Response {
     let mut routes = shared.route.subscribe();
     loop {
         let route = routes.borrow_and_update().clone();
+        if head.uri.path() == "/readyz" && matches!(route, Route::Local(_)) {
+            Box::pin(shared.announced()).await;
+        }
         match route {
             Route::Local(gateways) if gateways.resp.failover.holds(Instant::now()) => {
                 tokio::time::sleep(HOLD).await;

@@ -1,10 +1,14 @@
 //! Tests of whole frontends that leave out settings which their cluster has had.
 
 use tercet_config::{Config, Secret};
+use tercet_harness::ports::free_port;
 use tercet_worker::Worker;
 use tercet_worker::store::memory::MemoryDisk;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio_util::sync::CancellationToken;
 
-use super::roles::{connect, empty_disks, start_on, until};
+use super::roles::{connect, empty_disks, read_to_end, start_on, until};
 use crate::Frontend;
 
 async fn start(
@@ -87,4 +91,45 @@ async fn a_frontend_without_the_archive_ends_as_a_standby_and_when_it_is_alone()
         until_answer(&cluster.0[0], &["GET k"], "v").await;
         stop(cluster).await;
     }
+}
+
+#[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
+async fn a_standby_with_a_password_relays_nothing_until_the_cluster_demands_it() {
+    for first in [None, Some("another")] {
+        check_standby_with_password(first).await;
+    }
+}
+
+/// Adds a standby with a password to a cluster that has the password `first`.
+async fn check_standby_with_password(first: Option<&'static str>) {
+    let (grpc_listen, mut usual) = (free_port().unwrap(), None);
+    let name_standby = |worker: &mut tercet_worker::Config| worker.frontends.push(grpc_listen.to_string());
+    let configure = |config: &mut Config| {
+        config.password = first.map(Secret::new);
+        usual = Some(config.clone());
+    };
+    let (mut frontends, workers) = start_on(&empty_disks(), 1, configure, name_standby).await;
+    let login = "AUTH default another";
+    until_answer(&frontends[0], &[login, "SET k v"], "OK").await;
+
+    let locked = Config { grpc_listen, password: Some(Secret::new("pw")), ..usual.unwrap() };
+    frontends.push(Frontend::start(locked, None, CancellationToken::new()).await.unwrap());
+    let rest = frontends[0].addresses.rest;
+    until(async || {
+        let request =
+            b"GET /admin/status HTTP/1.0\r\nhost: localhost\r\nauthorization: Bearer another\r\n\r\n";
+        let mut socket = TcpStream::connect(rest).await.unwrap();
+        socket.write_all(request).await.unwrap();
+        read_to_end(socket).await.contains("its `password` is not one that")
+    })
+    .await;
+    let mut client = connect(&frontends[1]).await;
+    client.answer(login).await;
+    assert_ne!(client.answer("GET k").await, "v");
+    drop(client);
+
+    until_answer(&frontends[0], &[login, "ACL SETUSER default >pw"], "OK").await;
+    until_answer(&frontends[1], &["AUTH pw", "GET k"], "v").await;
+    stop((frontends, workers)).await;
 }

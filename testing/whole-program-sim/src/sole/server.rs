@@ -45,6 +45,7 @@ impl Server {
                 },
                 worker: WorkerConfig { grpc_listen, ..scenario.worker_config(self.database.machine) },
                 beacon: SocketAddr::new(ip(self.machine), 0),
+                bytes_max: None,
                 metrics: None,
                 announce: |state, _| note!("{state}"),
             };

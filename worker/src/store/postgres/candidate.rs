@@ -9,19 +9,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio_postgres::Row;
 use tokio_postgres::config::Host;
 
-use super::super::{RingRegister, StoreError};
+use super::super::{Login, RingRegister, StoreError};
 use super::columns::unsigned;
 use super::connect::{SILENCE_MAX, within};
 use super::notice::{self, Topic};
 use super::polls::Polls;
 use super::schema::{self, Finding, Flaw, State};
-use super::{Control, PostgresStore, checks, earlier, open, seal, triggers};
+use super::{Control, PostgresStore, checks, earlier, open, seal, stranger, triggers};
 
 /// The condition that the schema has the table of notices.
 const HAS_NOTICES: &str = "to_regclass('tercet.notice') IS NOT NULL";
 
 pub(crate) struct Candidate {
     control: Control,
+    pub(super) login: Login,
     polls: Polls,
     /// Whether the table of notices has been seen. If it is dropped, the next query fails and ends this candidate.
     has_notices: AtomicBool,
@@ -63,14 +64,21 @@ impl PostgresStore {
     /// Connects to the database, and checks that its server may be used.
     pub(crate) async fn candidate(&self) -> Result<Candidate, StoreError> {
         let control = self.connect().await?;
+        stranger::check_rights(&control.client).await?;
         checks::server(&control.client, SILENCE_MAX).await?;
         checks::publications(&control.client, SILENCE_MAX).await?;
-        let has_notices =
-            within(SILENCE_MAX, control.client.query_one(&format!("SELECT {HAS_NOTICES}"), &[])).await?;
+        let tables = format!("SELECT {HAS_NOTICES}, to_regclass('tercet.identity') IS NOT NULL");
+        let tables = within(SILENCE_MAX, control.client.query_one(&tables, &[])).await?;
+        let (has_notices, has_identity): (bool, bool) = (tables.get(0), tables.get(1));
+        // The note of release 0.8.0 has no names by which a standby could tell that the store is another's.
+        if has_identity && !has_notices {
+            checks::is_own(&control.client, &self.owner, SILENCE_MAX).await?;
+        }
         Ok(Candidate {
+            login: stranger::login(&control.client, self.target.conninfo()).await?,
             control,
             polls: Polls::default(),
-            has_notices: AtomicBool::new(has_notices.get(0)),
+            has_notices: AtomicBool::new(has_notices),
             has_found_store: AtomicBool::new(false),
         })
     }

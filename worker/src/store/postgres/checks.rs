@@ -204,7 +204,6 @@ async fn schema(client: &Client, owner: &DataOwner, timeout: Duration) -> Result
     const STATE: &str = "SELECT to_regnamespace('tercet') IS NOT NULL OR has_database_privilege(current_database(), 'CREATE'), \
          to_regclass('tercet.identity') IS NOT NULL, to_regproc('tercet.checksum_of') IS NOT NULL";
     const VERSION: &str = "SELECT coalesce(max(version), 0), count(*)::integer FROM tercet.schema_history";
-    const IDENTITY: &str = "SELECT worker_id, cluster_id, format_version FROM tercet.identity";
     let state = within(timeout, client.query_one(STATE, &[])).await?;
     let (may_have_schema, has_tables): (bool, bool) = (state.get(0), state.get(1));
     if !may_have_schema {
@@ -227,10 +226,23 @@ async fn schema(client: &Client, owner: &DataOwner, timeout: Duration) -> Result
     if has_checksums {
         records::check(client, "identity", "true", timeout).await?;
     }
-    let Some(identity) = within(timeout, client.query_opt(IDENTITY, &[])).await? else { return Ok(()) };
+    if is_own(client, owner, timeout).await? && has_checksums {
+        history::check(client, timeout).await?;
+    }
+    Ok(())
+}
+
+/// Returns whether the table `identity` names this owner, or `false` if it is empty. Fails if it names another.
+pub(super) async fn is_own(
+    client: &Client,
+    owner: &DataOwner,
+    timeout: Duration,
+) -> Result<bool, StoreError> {
+    const IDENTITY: &str = "SELECT worker_id, cluster_id, format_version FROM tercet.identity";
+    let Some(identity) = within(timeout, client.query_opt(IDENTITY, &[])).await? else { return Ok(false) };
     let (worker, cluster, format): (&str, &str, i32) = (identity.get(0), identity.get(1), identity.get(2));
     if (worker, cluster, format) == (&owner.worker_id, &owner.cluster_id, FORMAT_VERSION) {
-        return if has_checksums { history::check(client, timeout).await } else { Ok(()) };
+        return Ok(true);
     }
     Err(StoreError::Refused(format!(
         "the database belongs to worker `{worker}` of cluster `{cluster}` (format version {format}), \

@@ -99,6 +99,8 @@ pub(super) struct Target {
     pub(super) is_sole: bool,
     /// The limit on the schema's bytes. A worker that has one is a guest on the server, and leaves its disk alone.
     pub(super) bytes_max: Option<u64>,
+    /// The value that replaces `bytes_max` in the sessions that begin from now on, if that has one.
+    pub(super) next_bytes_max: std::sync::Arc<parking_lot::Mutex<Option<u64>>>,
     /// The session with whose loss new connections are closed, whatever they are doing.
     session: Option<Lost>,
 }
@@ -130,6 +132,7 @@ impl Target {
             writers: config.writers.max(1) + BACKGROUND_WRITERS,
             is_sole: false,
             bytes_max: None,
+            next_bytes_max: Default::default(),
             session: None,
         })
     }
@@ -144,7 +147,8 @@ impl Target {
     /// Returns the target for the connections of one session. Those of a sole worker end with it, so that a statement
     /// which hangs neither keeps the lock nor delays the next life.
     pub(super) fn until(&self, lost: &Lost) -> Self {
-        Self { session: self.is_sole.then(|| lost.clone()), ..self.clone() }
+        let bytes_max = self.bytes_max.map(|first| self.next_bytes_max.lock().unwrap_or(first));
+        Self { session: self.is_sole.then(|| lost.clone()), bytes_max, ..self.clone() }
     }
 
     /// The driver's configuration with the password that its file holds at present, so that a password can be

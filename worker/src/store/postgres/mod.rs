@@ -67,6 +67,7 @@ mod set_aside;
 mod shortage;
 mod socket;
 pub(super) mod sole;
+mod stranger;
 #[cfg(test)]
 mod tests;
 mod triggers;

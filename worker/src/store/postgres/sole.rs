@@ -1,6 +1,6 @@
 //! Makes PostgreSQL the database of a [sole](crate::sole) worker.
 
-use super::super::{Applicant, Schema, SoleStore, StoreFuture};
+use super::super::{Applicant, Login, Schema, SoleStore, StoreFuture};
 use super::PostgresStore;
 use super::candidate::Candidate;
 use crate::Config;
@@ -18,6 +18,10 @@ impl SoleStore for PostgresStore {
         Box::pin(
             async move { Ok(Box::new(Applying { store: self, candidate: self.candidate().await? }) as _) },
         )
+    }
+
+    fn set_bytes_max(&self, bytes_max: u64) {
+        *self.target.next_bytes_max.lock() = Some(bytes_max);
     }
 
     fn fit(&self, config: Config) -> Config {
@@ -47,6 +51,10 @@ struct Applying<'a> {
 }
 
 impl Applicant for Applying<'_> {
+    fn login(&self) -> Login {
+        self.candidate.login.clone()
+    }
+
     fn try_lock(&self) -> StoreFuture<'_, (bool, Option<String>)> {
         Box::pin(self.candidate.try_lock())
     }

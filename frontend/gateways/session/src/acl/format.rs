@@ -2,13 +2,14 @@
 //!
 //! ```text
 //! users 1                       the version of the format
-//! setting HASH TIME [FORMER]    the last `password` setting, if there was one
+//! setting HASH TIME             the last `password` setting, if there was one
 //! user NAME RULE…               as in ACL LIST
 //! selector RULE…                of the user above
 //! ```
 //!
 //! `default` is left out if it is unrestricted and has no password. Release 0.7.0 and earlier also leave it out if it has
-//! just the password of the setting, and neither write nor read the words after HASH.
+//! just the password of the setting, and neither write nor read TIME. Release 0.8.0 writes a further word,
+//! which is ignored.
 
 use std::collections::BTreeMap;
 
@@ -16,20 +17,12 @@ use bytes::Bytes;
 use tercet_common::UnixMillis;
 
 use super::selector::Selector;
-use super::{DEFAULT_USER, RuleError, User};
+use super::{DEFAULT_USER, PasswordSetting, RuleError, User};
 
 pub(super) const EMPTY: &[u8] = b"users 1";
 
 /// All users by name. `default` is always among them.
 pub(crate) type Directory = BTreeMap<Bytes, User>;
-
-/// A value of the `password` setting.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct PasswordSetting {
-    pub(super) hash: String,
-    /// The time at which the frontend has read the setting.
-    pub(super) read_at: UnixMillis,
-}
 
 /// The stored users, as a frontend with a certain `password` setting sees them.
 #[derive(Debug, PartialEq)]
@@ -37,22 +30,38 @@ pub(super) struct Stored {
     pub(super) users: Directory,
     /// The last setting that has given `default` its password.
     setting: Option<PasswordSetting>,
-    /// The hash of the setting before that one.
-    former: Option<String>,
     /// Whether the frontend's settings have changed anything, so that the text has to be stored again.
     pub(super) is_changed: bool,
 }
 
-impl Stored {
-    /// Whether `own` replaces the password of `default`. The former setting does so only if it was read after the last
-    /// one. Otherwise its frontend has merely yet to be restarted.
-    fn is_new(&self, own: &PasswordSetting) -> bool {
-        let Some(last) = &self.setting else { return true };
+/// Whether a `password` setting that was read at `read_at` replaces `last`, the stored one. `is_its_hash` recognizes its
+/// hash. A setting that was read before the stored one is outdated: its frontend has merely yet to be restarted.
+pub(super) fn is_new(
+    last: Option<&PasswordSetting>,
+    read_at: UnixMillis,
+    is_its_hash: impl Fn(&str) -> bool,
+) -> bool {
+    last.is_none_or(|last| {
         // A time in the future came from a wrong clock, and must not hold a password back.
-        let is_earlier = own.read_at < last.read_at && last.read_at <= UnixMillis::now();
-        own.hash != last.hash && !(is_earlier && self.former.as_ref() == Some(&own.hash))
-    }
+        let is_outdated = read_at < last.read_at && last.read_at <= UnixMillis::now();
+        !is_outdated && !is_its_hash(&last.hash)
+    })
+}
 
+/// Returns the stored setting of a valid text, without parsing its users.
+pub(super) fn last_setting(text: &[u8]) -> Option<PasswordSetting> {
+    let line = text.split(|byte| *byte == b'\n').nth(1)?;
+    parse_setting(line.strip_prefix(b"setting ")?.split(|byte| *byte == b' '))
+}
+
+fn parse_setting<'a>(words: impl Iterator<Item = &'a [u8]>) -> Option<PasswordSetting> {
+    let mut words = words.map(String::from_utf8_lossy);
+    let hash = words.next()?.into_owned();
+    let time = words.next().map_or(Ok(0), |time| time.parse()).ok()?;
+    Some(PasswordSetting { hash, read_at: UnixMillis(time) })
+}
+
+impl Stored {
     /// Enables `default` with all permissions, and with the password of the setting `own` or none.
     pub(super) fn reset_default(&mut self, own: Option<&PasswordSetting>) {
         self.users.insert(DEFAULT_USER.into(), User::unrestricted(own.map(|own| own.hash.clone())));
@@ -61,11 +70,10 @@ impl Stored {
 }
 
 /// Encodes all users as the text that is stored in the cluster.
-pub(super) fn encode(Stored { users, setting, former, .. }: &Stored) -> Bytes {
+pub(super) fn encode(Stored { users, setting, .. }: &Stored) -> Bytes {
     let mut lines = vec![EMPTY.to_vec()];
     if let Some(PasswordSetting { hash, read_at }) = setting {
-        let former = former.as_ref().map(|hash| format!(" {hash}")).unwrap_or_default();
-        lines.push(format!("setting {hash} {}{former}", read_at.0).into_bytes());
+        lines.push(format!("setting {hash} {}", read_at.0).into_bytes());
     }
     let is_implied = |user: &User| setting.is_none() && *user == User::unrestricted(None);
     for (name, user) in users.iter().filter(|(name, user)| *name != DEFAULT_USER || !is_implied(user)) {
@@ -85,17 +93,13 @@ pub fn stored_lines(text: &[u8]) -> Option<Vec<Vec<u8>>> {
 pub(super) fn decode(text: &[u8], own: Option<&PasswordSetting>) -> Option<Stored> {
     let mut lines = text.split(|byte| *byte == b'\n');
     lines.next().filter(|header| *header == EMPTY)?;
-    let (mut users, mut setting, mut former) = (Vec::new(), None, None);
+    let (mut users, mut setting) = (Vec::new(), None);
     // After a downgrade a rule may name a command that does not exist, and so cannot be run.
     let applied = |result| matches!(result, Ok(()) | Err(RuleError::UnknownCommand)).then_some(());
     for line in lines {
         let mut words = line.split(|byte| *byte == b' ');
         match words.next()? {
-            b"setting" => {
-                let mut words = words.map(|word| String::from_utf8_lossy(word).into_owned());
-                let (hash, time) = (words.next()?, words.next().map_or(Ok(0), |time| time.parse()).ok()?);
-                (setting, former) = (Some(PasswordSetting { hash, read_at: UnixMillis(time) }), words.next());
-            }
+            b"setting" => setting = Some(parse_setting(words)?),
             b"user" => {
                 let (name, mut user) = (Bytes::copy_from_slice(words.next()?), User::default());
                 words.try_for_each(|rule| applied(user.apply(rule)))?;
@@ -109,16 +113,16 @@ pub(super) fn decode(text: &[u8], own: Option<&PasswordSetting>) -> Option<Store
             _ => return None,
         }
     }
-    let mut stored = Stored { users: Directory::from_iter(users), setting, former, is_changed: false };
+    let mut stored = Stored { users: Directory::from_iter(users), setting, is_changed: false };
     // A setting that has left no password behind counts as new when it is given again.
     if stored.users.get(DEFAULT_USER).is_none_or(|default| own.is_none() && default.takes_any_password) {
         stored.is_changed = stored.setting.take().is_some();
     }
-    let new = own.filter(|own| stored.is_new(own));
+    let new = own.filter(|own| is_new(stored.setting.as_ref(), own.read_at, |hash| hash == own.hash));
     let default = stored.users.entry(DEFAULT_USER.into()).or_insert_with(|| User::unrestricted(None));
     if let Some(new) = new {
         default.set_only_password(new.hash.clone());
-        stored.former = stored.setting.replace(new.clone()).map(|last| last.hash);
+        stored.setting = Some(new.clone());
         stored.is_changed = true;
     }
     Some(stored)
@@ -149,6 +153,9 @@ user default off sanitize-payload resetchannels -@all";
         assert!(stored.users[&b"app"[..]].allows_channel(b"news", false) && !stored.is_changed);
         assert_eq!(encode(&stored), String::from_utf8_lossy(VERSION_1).replace("4881\n", "4881 0\n"));
         assert_eq!(decode(b"users 2", None), None);
+        let of_format_16 = String::from_utf8_lossy(VERSION_1).replace("4881\n", "4881 7 former\n");
+        assert_eq!(decode(of_format_16.as_bytes(), None).unwrap().setting, Some(setting("x", 7)));
+        assert_eq!(last_setting(of_format_16.as_bytes()), Some(setting("x", 7)));
     }
 
     #[test]
@@ -167,7 +174,9 @@ user default off sanitize-payload resetchannels -@all";
             ("b", 20, "b", "it is new"),
             ("a", 11, "b", "this frontend has yet to be restarted"),
             ("a", 30, "a", "it is given again"),
-            ("c", 25, "c", "a standby has waited with it"),
+            ("c", 35, "c", "it is new"),
+            ("b", 21, "c", "this frontend has missed two changes"),
+            ("e", 22, "c", "a standby has waited with it while the password was changed"),
             ("d", i64::MAX, "d", "it is new"),
             ("c", 40, "c", "the last frontend had a wrong clock"),
         ] {
@@ -187,7 +196,7 @@ user default off sanitize-payload resetchannels -@all";
             let mut user = User::default();
             let accepted: Vec<_> = rules.iter().filter(|rule| user.apply(rule.as_bytes()).is_ok()).collect();
             let users = Directory::from([(DEFAULT_USER.into(), user)]);
-            let stored = Stored { users, setting: None, former: None, is_changed: false };
+            let stored = Stored { users, setting: None, is_changed: false };
             prop_assert!(decode(&encode(&stored), None) == Some(stored), "{accepted:?}");
         }
     }

@@ -10,6 +10,7 @@
 
 mod commands;
 mod databases;
+mod dates;
 mod excerpt;
 mod format;
 pub mod log;
@@ -19,6 +20,7 @@ mod selector;
 mod user;
 mod users;
 
+pub use self::dates::{PasswordSetting, SettingDates};
 pub(crate) use self::format::Directory;
 pub use self::format::stored_lines;
 pub use self::request::{Denial, Request, Rights};

@@ -126,6 +126,10 @@ impl User {
         self.is_enabled && (self.takes_any_password || password.map(hash).is_some_and(is_known))
     }
 
+    pub(super) fn password_hashes(&self) -> impl Iterator<Item = &str> {
+        self.password_hashes.iter().map(String::as_str)
+    }
+
     pub fn is_enabled(&self) -> bool {
         self.is_enabled
     }

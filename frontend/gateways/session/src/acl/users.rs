@@ -9,17 +9,17 @@ use bytes::Bytes;
 use parking_lot::{RwLock, RwLockReadGuard};
 use tercet_commands::CommandError;
 use tercet_common::{Database, UnixMillis};
-use tercet_config::{CertifiedNames, Config, NameField, Secret};
+use tercet_config::{CertifiedNames, Config, NameField};
 use tercet_coordinator::pools::Pool;
 use tercet_coordinator::{Busy, Coordinator, Loading, OpError};
 use tercet_core::transactions::names;
 use tercet_runner::Failure;
 
 use super::excerpt::{Names, Sections};
-use super::format::{self, Directory, PasswordSetting, Stored};
+use super::format::{self, Directory, Stored};
 use super::log::Log;
 use super::user::hash;
-use super::{DEFAULT_USER, Denial, Request, User};
+use super::{DEFAULT_USER, Denial, PasswordSetting, Request, SettingDates, User};
 use crate::command::table::Entry;
 use crate::document::Document;
 use crate::kept::KeptSettings;
@@ -75,8 +75,8 @@ impl Account {
 /// The stored one may be stricter, so gateways must serve nothing but diagnostics until then.
 pub struct Users {
     coordinator: Coordinator,
-    /// The `password` setting, which changes with its file.
-    password: Option<Secret>,
+    /// The source of the `password` setting, which changes with its file.
+    dates: RwLock<SettingDates>,
     /// The value of `password` that is in force. It is changed only while the lock `changing` is held.
     setting: RwLock<Option<PasswordSetting>>,
     /// The setting `tls-auth-clients-user`.
@@ -97,14 +97,15 @@ pub struct Users {
 
 impl Users {
     pub fn new(config: &Config, coordinator: Coordinator) -> Self {
-        let setting = config.password.as_ref().map(read_setting);
+        let dates = SettingDates::now(config);
+        let setting = dates.password();
         let default = User::unrestricted(setting.as_ref().map(|setting| setting.hash.clone()));
         let default = Account::new(DEFAULT_USER.into(), default);
         let accounts = RwLock::new([(default.name.clone(), default.clone())].into());
         Self {
             kept: KeptSettings::new(config, coordinator.clone()),
             coordinator,
-            password: config.password.clone(),
+            dates: dates.into(),
             setting: setting.into(),
             name_field: config.certificate_user,
             stored: RwLock::default(),
@@ -117,11 +118,23 @@ impl Users {
         }
     }
 
-    /// Makes these the users of a frontend that was started with the settings `given`, at the time `started_at`. Loading
+    /// Makes these the users of a frontend that was started with the settings `given`, which have these `dates`. Loading
     /// them then stores those settings with the cluster. Call it before the gateway has clients.
-    pub fn begin(&self, given: Arc<Config>, started_at: UnixMillis) {
-        self.setting.write().iter_mut().for_each(|setting| setting.read_at = started_at);
-        self.kept.begin(given, started_at);
+    pub fn begin(&self, given: Arc<Config>, dates: SettingDates) {
+        *self.setting.write() = dates.password();
+        self.kept.begin(given, dates.started_at);
+        *self.dates.write() = dates;
+    }
+
+    /// Whether the users in force already do what another process's `password` setting asks for: `default` has that
+    /// password or is disabled, or the setting has been overridden. The process has read it at `read_at`, and
+    /// `is_its_hash` recognizes its hash.
+    pub fn cover_password(&self, read_at: UnixMillis, is_its_hash: impl Fn(&str) -> bool) -> bool {
+        let last = self.stored.read().as_deref().and_then(format::last_setting);
+        let default = self.default.user();
+        !default.is_enabled()
+            || default.password_hashes().any(&is_its_hash)
+            || !format::is_new(last.as_ref(), read_at, is_its_hash)
     }
 
     pub fn is_loaded(&self) -> bool {
@@ -190,10 +203,9 @@ impl Users {
     /// Gives each new `password` setting the effect that it would have at a start, for as long as it is polled. The
     /// password counts before it is stored, so an operator can log in to diagnose a cluster that is down.
     pub async fn follow_password(self: Arc<Self>) {
-        let Some(password) = &self.password else { return };
+        let dates = self.dates.read().clone();
         let mut is_unstored = false;
-        loop {
-            let setting = read_setting(password);
+        while let Some(setting) = dates.password() {
             if self.setting.read().as_ref().is_none_or(|known| known.hash != setting.hash) {
                 let _alone = self.changing.enter().await;
                 *self.setting.write() = Some(setting);
@@ -344,10 +356,6 @@ impl Users {
     pub fn assume_none_are_stored(&self) {
         self.is_loaded.store(true, Ordering::Release);
     }
-}
-
-fn read_setting(password: &Secret) -> PasswordSetting {
-    PasswordSetting { hash: hash(password.expose().as_bytes()), read_at: UnixMillis::now() }
 }
 
 #[cfg(test)]

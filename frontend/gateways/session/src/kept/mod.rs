@@ -18,7 +18,7 @@ use tercet_config::{Config, KeptValues, LeftOut};
 use tercet_coordinator::{Coordinator, Loading, OpError};
 use tercet_runner::Failure;
 
-use self::record::{LASTING, Record};
+use self::record::{LASTING, Override, Record};
 use crate::command::server::restore_parameter;
 use crate::document::Document;
 use crate::earlier;
@@ -125,6 +125,8 @@ impl KeptSettings {
                 Some(record) => record.clone(),
                 None => earlier::read_protections(&self.coordinator, given).await?,
             };
+            let started_at = *self.started_at.get().expect("the gateway has begun");
+            record.take_settings(given, started_at, UnixMillis::now());
             let completed = given.completed(&record.settings);
             let mut lacking = completed.as_ref().err().cloned().unwrap_or(LeftOut(Vec::new()));
             if record.needs_password && given.password.is_none() && !given.reset_default_user {
@@ -133,7 +135,6 @@ impl KeptSettings {
             let Some(completed) = completed.ok().filter(|_| lacking.0.is_empty()) else {
                 return Ok(Verdict::Refused(lacking));
             };
-            record.take_settings(given, UnixMillis::now());
             if self.store(document, stored, record).await? {
                 let fits = completed.kept_values() == self.in_force;
                 return Ok(if fits { Verdict::Fits } else { Verdict::Needs(completed.into()) });
@@ -212,7 +213,13 @@ impl KeptSettings {
                 let reported = self.reported.lock();
                 let theirs = reported.iter().filter(|(name, _)| name == lasting.setting);
                 let own = given.states(lasting.setting).then(|| (lasting.value)(given));
-                record.set(lasting, value, theirs.map(|(_, value)| value.clone()).chain(own));
+                let new = Override {
+                    value: (*value).to_owned(),
+                    set_at: Some(UnixMillis::now().0),
+                    was_stated: own.is_some(),
+                    over: theirs.map(|(_, value)| value.clone()).chain(own).collect(),
+                };
+                record.set(lasting, new);
             }
         })
         .await

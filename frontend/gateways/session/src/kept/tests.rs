@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use tercet_common::UnixMillis;
-use tercet_config::Secret;
+use tercet_config::{EvictionPolicy, Secret};
 use tercet_coordinator::memory::MemoryEngine;
 
 use super::*;
-use crate::acl::DEFAULT_USER;
+use crate::acl::{DEFAULT_USER, SettingDates};
 use crate::command::table::TABLE;
 
 fn plain() -> Config {
@@ -27,7 +27,8 @@ async fn try_start(cluster: &Coordinator, given: Config, started_at: i64) -> Res
     let mut config = given.clone();
     loop {
         let gateway = Arc::new(Gateway::new(config, cluster.clone(), &TABLE, 0));
-        gateway.users.begin(given.clone(), UnixMillis(started_at));
+        let started_at = UnixMillis(started_at);
+        gateway.users.begin(given.clone(), SettingDates::new(&given, started_at, started_at));
         assert_eq!(gateway.users.load().await.is_ok(), gateway.users.kept.fit());
         assert_eq!(gateway.users.is_loaded(), gateway.users.kept.fit());
         match gateway.users.kept.verdict().unwrap() {
@@ -126,7 +127,7 @@ async fn a_frontend_that_has_yet_to_be_restarted_does_not_repeat_the_reset() {
 #[test]
 fn a_wrong_clock_does_not_hold_a_reset_back() {
     let mut record = Record { is_reset_done: true, ..Record::default() };
-    record.take_settings(&plain(), UnixMillis(i64::MAX));
+    record.take_settings(&plain(), UnixMillis(i64::MAX), UnixMillis(i64::MAX));
     assert!(record.takes_reset(UnixMillis(1), UnixMillis(2)));
 }
 
@@ -170,6 +171,50 @@ async fn config_set_lasts_until_a_frontend_has_a_new_setting() {
         let gateway = start(&cluster, given).await;
         assert!(limit(&gateway) == 3 && gateway.users.kept.decides("maxmemory"));
     }
+}
+
+#[tokio::test]
+async fn a_standby_that_ran_before_config_set_does_not_undo_it() {
+    let cluster = Coordinator::new(MemoryEngine::new());
+    start(&cluster, with_limit(1)).await.users.kept.store_parameters(&[("maxmemory", "9")]).await.unwrap();
+    assert_eq!(limit(&try_start(&cluster, with_limit(2), 1).await.unwrap()), 9);
+    assert_eq!(limit(&*start(&cluster, with_limit(2)).await), 2);
+}
+
+#[tokio::test]
+async fn eviction_ends_with_its_settings_unless_config_set_alone_has_ordered_it() {
+    let cache = || Config { eviction_policy: "allkeys-lru".parse().unwrap(), ..with_limit(7) };
+    let evicts = |gateway: Arc<Gateway>| {
+        limit(&gateway) > 0 && gateway.hub().size_limit().settings().policy != EvictionPolicy::NoEviction
+    };
+    let (bytes, policy) = (("maxmemory", "9"), ("maxmemory-policy", "allkeys-lfu"));
+    for (first, ordered, outlasts_settings) in [
+        (cache(), &[][..], false),
+        (cache(), &[bytes], false),
+        (cache(), &[policy], false),
+        (cache(), &[bytes, policy], false),
+        (with_limit(7), &[policy], false),
+        (plain(), &[bytes, policy], true),
+    ] {
+        let cluster = Coordinator::new(MemoryEngine::new());
+        start(&cluster, first.clone()).await.users.kept.store_parameters(ordered).await.unwrap();
+        assert!(evicts(start(&cluster, first).await), "{ordered:?}");
+        assert_eq!(evicts(start(&cluster, plain()).await), outlasts_settings, "{ordered:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_password_is_covered_if_it_is_accepted_or_has_been_overridden() {
+    let cluster = Coordinator::new(MemoryEngine::new());
+    let covers = |gateway: &Gateway, password, read_at| {
+        let own = SettingDates::now(&with_password(password)).password().unwrap();
+        gateway.users.cover_password(UnixMillis(read_at), |hash| hash == own.hash)
+    };
+    assert!(!covers(&*start(&cluster, plain()).await, "first", 1));
+    let gateway = try_start(&cluster, with_password("first"), 5).await.unwrap();
+    assert!(covers(&gateway, "first", 9) && covers(&gateway, "older", 4) && !covers(&gateway, "newer", 6));
+    set_user(&gateway, "default", "resetpass >newer").await;
+    assert!(covers(&gateway, "first", 9) && covers(&gateway, "newer", 6) && !covers(&gateway, "other", 6));
 }
 
 #[tokio::test]
