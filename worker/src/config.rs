@@ -135,6 +135,13 @@ settings! {
     }
 }
 
+/// The default has no name and no database yet.
+impl Default for Config {
+    fn default() -> Self {
+        Self::defaults()
+    }
+}
+
 impl Config {
     /// The usual port of the Replica service, at which simulated workers listen.
     pub const GRPC_PORT: u16 = 7380;

@@ -1,5 +1,7 @@
 //! Reads the settings of `tercet frontend`, which [`Config`] declares, and checks them against each other.
 
+use std::net::SocketAddr;
+
 use tercet_common::message::LEASE_MAX;
 use tercet_config::Config;
 use tercet_settings::{Setting, Settings};
@@ -25,24 +27,26 @@ pub(crate) fn read(
     let mut reader = Reader::new(flags, environment);
     tls::check_demands_for_clients(&mut reader);
     tls::check_demands_for_cluster(&mut reader);
-    check(reader)
+    let (mut c, mut process) = read_common(&mut reader);
+    reader.require("workers");
+    reader.set("workers", &mut c);
+    reader.set("listen", &mut c);
+    c.cluster_secret = reader.cluster_secret();
+    reader.require_cluster_secret(c.grpc_listen, c.cluster_secret.is_some());
+    check_sentinel(&mut reader, &c, c.sentinel_listen.is_some());
+    check_ports(&mut reader, &c, c.grpc_listen);
+    process.plan = process.memory.map(|memory| super::sizing::plan_frontend(&reader, &mut c, memory));
+    reader.finish(Some((c, process)))
 }
 
-/// Builds the frontend's configuration from the settings that a reader has.
-pub(super) fn check(mut r: Reader<'_>) -> Result<(Config, Process), Problems> {
-    let (mut c, mut process) = gather(&mut r);
-    process.plan = process.memory.map(|memory| super::sizing::plan_frontend(&r, &mut c, memory));
-    r.finish(Some((c, process)))
-}
-
-/// Reads the frontend's settings, and leaves their problems with the reader. The memory is not divided yet.
-pub(super) fn gather(r: &mut Reader<'_>) -> (Config, Process) {
+/// Reads the settings that a frontend has in every mode, and leaves their problems with the reader. The caller supplies
+/// the workers, the address for them and their secret. The memory is not divided yet.
+pub(super) fn read_common(r: &mut Reader<'_>) -> (Config, Process) {
     let mut c = Config::new(Vec::new());
-    r.require("workers");
     for setting in Config::SETTINGS {
         match setting.key {
             "password" => c.password = r.password(),
-            "cluster-secret" => c.cluster_secret = r.cluster_secret(),
+            "workers" | "listen" | "cluster-secret" => {}
             "tls-cert" => c.tls = tls::for_clients(r),
             "cluster-tls-cert" => c.cluster_tls = tls::for_cluster(r),
             // This one is read below, because its default depends on the settings of the process.
@@ -68,10 +72,6 @@ pub(super) fn gather(r: &mut Reader<'_>) -> (Config, Process) {
 
 /// Checks constraints that involve several settings.
 fn relations(r: &mut Reader<'_>, c: &Config) {
-    r.require_cluster_secret(c.grpc_listen, c.cluster_secret.is_some());
-    if c.sentinel_open && c.sentinel_listen.is_none() {
-        r.problem("`sentinel-open` needs a separate port: set `sentinel` too");
-    }
     if c.unix_socket_mode != 0 && c.unix_socket.is_none() {
         r.problem("`unixsocketperm` needs a socket: set `unixsocket` too");
     }
@@ -91,7 +91,18 @@ fn relations(r: &mut Reader<'_>, c: &Config) {
             "`operation-bytes-max` must be at least `value-bytes-max`, or the largest values are always BUSY",
         );
     }
-    let mut listens = vec![("resp", c.resp_listen), ("rest", c.rest_listen), ("listen", c.grpc_listen)];
+}
+
+/// Checks `sentinel-open`. `has_port` says whether the frontend will have a separate port for Sentinel.
+pub(super) fn check_sentinel(r: &mut Reader<'_>, c: &Config, has_port: bool) {
+    if c.sentinel_open && !has_port {
+        r.problem("`sentinel-open` needs a separate port: set `sentinel` too");
+    }
+}
+
+/// Checks that no two listeners have the same port. `listen` is the value of that setting.
+pub(super) fn check_ports(r: &mut Reader<'_>, c: &Config, listen: SocketAddr) {
+    let mut listens = vec![("resp", c.resp_listen), ("rest", c.rest_listen), ("listen", listen)];
     listens.extend(c.sentinel_listen.map(|address| ("sentinel", address)));
     for (i, (a, address)) in listens.iter().enumerate() {
         for (b, other) in &listens[i + 1..] {

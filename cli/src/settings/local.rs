@@ -8,8 +8,7 @@ use indicatif::HumanBytes;
 use tercet_config::Config;
 
 use super::frontend::{self, FrontendRole};
-use super::process::Process;
-use super::sizing::{LocalMemory, Plan};
+use super::sizing::{LocalMemory, Plan, plan_frontend, plan_worker};
 use super::tls::{MODES, is_demanded, logs_clients_in};
 use super::up::{TlsArgs, own_keys};
 use super::worker::{self, WorkerRole};
@@ -97,18 +96,13 @@ impl LocalSettings {
     /// Returns how a frontend and a worker of a cluster with so many of each will divide their memory, if it is known.
     pub(crate) fn plans(&self, frontends: usize, workers: usize) -> [Option<Plan>; 2] {
         let memory = LocalMemory::divide(self.memory, frontends, workers);
-        let part = |memory: u64, flags: &[(&str, &str)]| {
-            let mut reader = Reader::without_flags(&self.parts, BTreeMap::new());
-            reader.flags.extend(flags.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
-            reader.flags.insert("memory-bytes".to_owned(), memory.to_string());
-            reader
-        };
-        let frontend = |memory| frontend::check(part(memory, &[("workers", "a,b,c")])).ok()?.1.plan;
-        let worker =
-            |memory| worker::check(part(memory, &[("id", "a"), ("postgres", "host=/")])).ok()?.1.plan;
-        let is_set = Reader::without_flags(&self.parts, BTreeMap::new()).is_set("memory-bytes");
-        [memory.per_frontend.and_then(frontend), memory.per_worker.and_then(worker)]
-            .map(|plan| Some(plan?.of_share(is_set)))
+        // The problems of these settings were reported when they were first read.
+        let r = &mut Reader::without_flags(&self.parts, BTreeMap::new());
+        let ((mut frontend, _), mut worker) = (frontend::read_common(r), worker::read_common(r));
+        [
+            memory.per_frontend.map(|memory| plan_frontend(r, &mut frontend, memory)),
+            memory.per_worker.map(|memory| plan_worker(r, &mut worker, memory)),
+        ]
     }
 
     /// Refuses a [limit](Plan::breaks_limit) on memory that so many frontends and workers could not keep. Otherwise it
@@ -185,25 +179,17 @@ pub(crate) fn read(
              --tls-auth-clients, and append your authority to tls/client-ca.crt in the data directory",
         );
     }
-    // Port 0 and these names stand in for the values that `tercet up` will choose.
-    let part = |flags: &[(&str, &str)]| Reader {
-        flags: flags.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),
-        ..Reader::without_flags(&inherited, file.clone())
-    };
-    let any = "127.0.0.1:0";
-    let mut flags = vec![("workers", "a,b,c"), ("resp", any), ("rest", any), ("listen", any)];
-    flags.extend(supplied.sentinel_port.then_some(("sentinel", any)));
-    let frontend = frontend::check(part(&flags));
-    let worker = worker::check(part(&[("id", "a"), ("postgres", "host=/")]));
-    for problem in
-        [frontend.as_ref().err(), worker.as_ref().err()].into_iter().flatten().flat_map(|all| &all.0)
-    {
-        if !own.problems.contains(problem) {
-            own.problems.push(problem.clone());
-        }
-    }
-    let memory = Process::read(&mut part(&[])).memory_share.within(environment.memory_limit());
+    let mut of_parts = Reader::without_flags(&inherited, file.clone());
+    let (frontend, process) = frontend::read_common(&mut of_parts);
+    frontend::check_sentinel(
+        &mut of_parts,
+        &frontend,
+        supplied.sentinel_port || frontend.sentinel_listen.is_some(),
+    );
+    worker::read_common(&mut of_parts);
+    own.problems.append(&mut of_parts.problems);
+    let memory = process.memory_share.within(environment.memory_limit());
     let mut parts = inherited;
     parts.0.extend(file.into_iter().map(|(key, value)| (variable(&key), value)));
-    own.finish(frontend.ok().map(|(frontend, _)| LocalSettings { parts, frontend, memory }))
+    own.finish(Some(LocalSettings { parts, frontend, memory }))
 }

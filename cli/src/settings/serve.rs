@@ -1,9 +1,10 @@
 //! Reads the settings of `tercet serve`: those of a frontend and of a worker, except for the ones that tie a cluster
 //! together.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use tercet_cli::datadir::random_secret;
+use tercet_common::WorkerId;
 use tercet_config::{NEEDS_A_CLUSTER, RingWorker};
 use tercet_settings::parse::size;
 use tercet_settings::{Secret, Setting, address};
@@ -17,7 +18,7 @@ use super::{Environment, Flags, Problems, Reader, Role, sizing, tls};
 /// The worker's name, unless `id` gives another.
 const WORKER_ID: &str = "w1";
 /// Where the frontend and the worker listen for each other.
-const INTERNAL: &str = "127.0.0.1:0";
+const INTERNAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 const BYTES_MAX: &str = "database-bytes-max";
 
 #[derive(Clone, Debug)]
@@ -113,14 +114,14 @@ pub(crate) fn read(
     tls::check_demands_for_clients(&mut r);
     let beacon = r.get("listen", address::listen);
     let bytes_max = r.get(BYTES_MAX, bytes_max);
-    if !r.is_set("id") {
-        r.flags.insert("id".to_owned(), WORKER_ID.to_owned());
-    }
-    // The list of workers stands in for the one below, which the setting would refuse.
-    for (key, value) in [("listen", INTERNAL), ("metrics-listen", "off"), ("workers", "a,b,c")] {
-        r.flags.insert(key.to_owned(), value.to_owned());
-    }
-    let ((mut frontend, mut process), (mut worker, _)) = (frontend::gather(&mut r), worker::gather(&mut r));
+    let ((mut frontend, mut process), mut worker) =
+        (frontend::read_common(&mut r), worker::read_common(&mut r));
+    worker.id = WorkerId::new(WORKER_ID).expect("this name is valid");
+    r.set("id", &mut worker);
+    r.set("postgres", &mut worker);
+    frontend.grpc_listen = INTERNAL;
+    worker.grpc_listen = INTERNAL;
+    worker.metrics_listen = None;
     // A frontend may take a higher limit from the stored settings, and its worker must not have a lower one.
     worker.value_bytes_max = tercet_config::Config::VALUE_BYTES_CEILING;
     frontend.workers =
@@ -130,6 +131,7 @@ pub(crate) fn read(
     (frontend.cluster_secret, worker.cluster_secret) = (secret.clone(), secret);
     process.plan = process.memory.map(|memory| sizing::plan_both(&r, &mut frontend, &mut worker, memory));
     let beacon = beacon.unwrap_or(SocketAddr::new(frontend.resp_listen.ip(), 0));
+    frontend::check_ports(&mut r, &frontend, beacon);
     r.finish(Some(ServeSettings { frontend, worker, process, bytes_max, beacon }))
 }
 
@@ -154,8 +156,6 @@ fn choose_database(r: &mut Reader<'_>, mut words: Vec<String>) {
         r.problem(
             "the database is missing: run `tercet serve postgres://USER@HOST/DATABASE`, or set DATABASE_URL",
         );
-        // This keeps the worker from reporting it once more.
-        r.flags.insert("postgres".to_owned(), "missing".to_owned());
     }
 }
 
@@ -216,6 +216,15 @@ mod tests {
         assert_eq!(parse(&[(BYTES_MAX, shown)]).unwrap().bytes_max, Some(BYTES_MAX_DEFAULT));
         assert_eq!(parse(&[]).unwrap().bytes_max, None);
         assert!(parse(&[(BYTES_MAX, "1MiB")]).unwrap_err().contains("at least"));
+    }
+
+    #[test]
+    fn the_name_and_the_ports_are_checked() {
+        assert_eq!(
+            [&[][..], &[("id", "main")]].map(|it| parse(it).unwrap().worker.id.to_string()),
+            ["w1", "main"]
+        );
+        assert!(parse(&[("listen", "127.0.0.1:6379")]).unwrap_err().contains("`resp` and `listen` are both"));
     }
 
     #[test]

@@ -88,11 +88,6 @@ impl Plan {
         self.needed.max(self.memory) - reserve(self.memory)
     }
 
-    /// Makes this the plan for a share of a local cluster's memory, which may or may not come from `memory-bytes`.
-    pub(super) fn of_share(self, is_set: bool) -> Self {
-        Self { is_set, ..self }
-    }
-
     pub(crate) fn has_raised_settings(&self) -> bool {
         !self.raised.is_empty()
     }
@@ -211,7 +206,7 @@ pub(super) fn plan_frontend(reader: &Reader<'_>, config: &mut tercet_config::Con
 
 /// Chooses a worker's limits on memory, except for those that are set. All its settings must be in `config`.
 pub(super) fn plan_worker(reader: &Reader<'_>, config: &mut tercet_worker::Config, memory: u64) -> Plan {
-    let usual = tercet_worker::Config::new(config.id.clone(), "");
+    let usual = tercet_worker::Config::default();
     let mut chooser = Chooser { is_set: &|key| reader.is_set(key), raised: Vec::new() };
     let memory = addressable(memory);
     let total = memory.max(MEMORY_MIN);

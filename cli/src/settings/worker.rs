@@ -1,6 +1,5 @@
 //! Reads the settings of `tercet worker`, which [`Config`] declares, and checks them against each other.
 
-use tercet_common::WorkerId;
 use tercet_settings::{Setting, Settings};
 use tercet_worker::Config;
 
@@ -21,43 +20,40 @@ pub(crate) fn read(
 ) -> Result<(Config, Process), Problems> {
     let mut reader = Reader::new(flags, environment);
     tls::check_demands_for_cluster(&mut reader);
-    check(reader)
+    let mut c = read_common(&mut reader);
+    for key in ["id", "postgres"] {
+        reader.require(key);
+        reader.set(key, &mut c);
+    }
+    reader.set("listen", &mut c);
+    c.cluster_secret = reader.cluster_secret();
+    let mut process = Process::read(&mut reader);
+    check_addresses(&mut reader, &c);
+    process.plan = process.memory.map(|memory| super::sizing::plan_worker(&reader, &mut c, memory));
+    reader.finish(Some((c, process)))
 }
 
-/// Builds the worker's configuration from the settings that a reader has.
-pub(super) fn check(mut r: Reader<'_>) -> Result<(Config, Process), Problems> {
-    let (mut c, mut process) = gather(&mut r);
-    process.plan = process.memory.map(|memory| super::sizing::plan_worker(&r, &mut c, memory));
-    r.finish(Some((c, process)))
-}
-
-/// Reads the worker's settings, and leaves their problems with the reader. The memory is not divided yet.
-pub(super) fn gather(r: &mut Reader<'_>) -> (Config, Process) {
-    // The name and the database are placeholders. Unless the user replaces both, the reader has a problem to report.
-    let mut c = Config::new(WorkerId::new("w").expect("this name is valid"), "");
+/// Reads the settings that a worker has in every mode, and leaves their problems with the reader. The caller supplies its
+/// name, its database, its address and the cluster's secret. The memory is not divided yet.
+pub(super) fn read_common(r: &mut Reader<'_>) -> Config {
+    let mut c = Config::default();
     for setting in Config::SETTINGS {
         match setting.key {
-            key @ ("id" | "postgres") => {
-                r.require(key);
-                r.set(key, &mut c);
-            }
+            "id" | "postgres" | "listen" | "cluster-secret" => {}
             key @ "postgres-password" => {
                 if let Some((password, file)) = r.secret_with_file(key) {
                     (c.postgres_password, c.postgres_password_file) = (Some(password), file);
                 }
             }
-            "cluster-secret" => c.cluster_secret = r.cluster_secret(),
             "cluster-tls-cert" => c.cluster_tls = tls::for_cluster(r),
             key => r.set(key, &mut c),
         }
     }
-    let process = Process::read(r);
-    relations(r, &c);
-    (c, process)
+    c
 }
 
-/// Checks constraints that involve several settings.
-fn relations(r: &mut Reader<'_>, c: &Config) {
+/// Checks that frontends can reach the worker, and that nobody else can.
+fn check_addresses(r: &mut Reader<'_>, c: &Config) {
     r.require_cluster_secret(c.grpc_listen, c.cluster_secret.is_some());
     if c.grpc_listen.ip().is_unspecified() && c.advertise.is_none() {
         r.problem(format!(
@@ -74,6 +70,8 @@ fn relations(r: &mut Reader<'_>, c: &Config) {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+
+    use tercet_common::WorkerId;
 
     use super::super::tests::flags;
     use super::*;
