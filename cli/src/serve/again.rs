@@ -3,9 +3,10 @@
 //! That is a crash and a restart without a supervisor: every connection closes, and nothing in memory survives except an
 //! [`EarlierLife`].
 
-use std::os::unix::process::CommandExt;
+use std::convert::Infallible;
+use std::ffi::{CString, OsStr, OsString};
+use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use tercet_serve::EarlierLife;
 
@@ -18,9 +19,35 @@ const OWN_PROGRAM: &str = "/proc/self/exe";
 pub(super) fn begin(earlier: &EarlierLife) -> anyhow::Error {
     // The process is named after the path, so the program's own is preferred while it exists.
     let program = std::env::current_exe().ok().filter(|path| Path::exists(path));
-    let (mut command, mut args) =
-        (Command::new(program.unwrap_or(PathBuf::from(OWN_PROGRAM))), std::env::args_os());
-    command.arg0(args.next().unwrap_or_default()).args(args);
-    let error = command.env(VARIABLE, serde_json::json!(earlier).to_string()).exec();
-    anyhow::Error::new(error).context("the database's lock was lost, and the program cannot start again")
+    let Err(error) = execute(program.unwrap_or(PathBuf::from(OWN_PROGRAM)), earlier);
+    error.context("the database's lock was lost, and the program cannot start again")
+}
+
+/// Calls `execve` directly. The standard library would first make SIGPIPE fatal again, while other threads still write to
+/// connections that may have closed.
+fn execute(program: PathBuf, earlier: &EarlierLife) -> anyhow::Result<Infallible> {
+    let own = (VARIABLE.into(), serde_json::json!(earlier).to_string().into());
+    let variables = std::env::vars_os().filter(|(name, _)| name != VARIABLE).chain([own]);
+    let variables = c_strings(variables.map(|(name, value)| [name, value].join(OsStr::new("="))))?;
+    let program = CString::new(program.into_os_string().into_vec())?;
+    let Err(error) = nix::unistd::execve(&program, &c_strings(std::env::args_os())?, &variables);
+    Err(error.into())
+}
+
+fn c_strings(texts: impl Iterator<Item = OsString>) -> anyhow::Result<Vec<CString>> {
+    texts.map(|text| Ok(CString::new(text.into_vec())?)).collect()
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use nix::sys::signal::Signal;
+
+    use super::*;
+
+    #[test]
+    fn a_closed_connection_stays_harmless_up_to_the_replacement() {
+        let earlier = r#"{"resp_port":1,"rest_port":2}"#.parse().unwrap();
+        execute("/nonexistent/tercet".into(), &earlier).unwrap_err();
+        assert!(crate::signals::is_ignored(Signal::SIGPIPE));
+    }
 }
