@@ -40,6 +40,13 @@ impl Role for ServeRole {
             "The most that Tercet's tables take in the database; commands that add data get OOM by three quarters of it",
         ),
         Setting::new(
+            "rest",
+            "HOST:PORT",
+            "127.0.0.1:8080",
+            "Where REST clients, metrics and health checks connect. By default, the variable PORT replaces the port, \
+             and with a `password` also opens it to other machines",
+        ),
+        Setting::new(
             "listen",
             "HOST:PORT",
             "",
@@ -116,6 +123,7 @@ pub(crate) fn read(
     let bytes_max = r.get(BYTES_MAX, bytes_max);
     let ((mut frontend, mut process), mut worker) =
         (frontend::read_common(&mut r), worker::read_common(&mut r));
+    take_hosted_port(&mut r, &mut frontend);
     worker.id = WorkerId::new(WORKER_ID).expect("this name is valid");
     r.set("id", &mut worker);
     r.set("postgres", &mut worker);
@@ -156,6 +164,21 @@ fn choose_database(r: &mut Reader<'_>, mut words: Vec<String>) {
         r.problem(
             "the database is missing: run `tercet serve postgres://USER@HOST/DATABASE`, or set DATABASE_URL",
         );
+    }
+}
+
+/// Lets REST listen at the port in `PORT`, to which hosts send their HTTP requests. They set it unasked, so `rest` beats
+/// it, and it opens nothing to other machines without a password.
+fn take_hosted_port(r: &mut Reader<'_>, frontend: &mut tercet_config::Config) {
+    let Some(text) = r.environment.set("PORT").filter(|_| !r.is_set("rest")) else { return };
+    let Ok(port) = text.parse::<u16>() else {
+        return r
+            .problem(format!("PORT is no port's number: correct it, or set `rest` ({})", r.forms("rest")));
+    };
+    // A host may also be told to send its connections to the port for Redis clients.
+    if port != frontend.resp_listen.port() {
+        let host = if frontend.password.is_some() { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
+        frontend.rest_listen = SocketAddr::from((host, port));
     }
 }
 
@@ -200,6 +223,20 @@ mod tests {
         let unquoted = ["host=db", "password=Zebra"].map(str::to_owned).to_vec();
         let text = read(unquoted, flags(&[]), &BTreeMap::new()).unwrap_err().to_string();
         assert!(text.contains("in quotes") && !text.contains("Zebra"), "{text}");
+    }
+
+    #[test]
+    fn the_port_of_a_host_is_for_rest_and_opens_only_with_a_password() {
+        let rest = |port: &'static str, pairs: &[(&str, &str)]| {
+            let settings = read(vec!["host=/x".to_owned()], flags(pairs), &BTreeMap::from([("PORT", port)]));
+            settings.map_or_else(|problems| problems.to_string(), |it| it.frontend.rest_listen.to_string())
+        };
+        let password = ("password", "secret");
+        assert_eq!(rest("5000", &[password]), "0.0.0.0:5000");
+        assert_eq!(rest("5000", &[("protected-mode", "no")]), "127.0.0.1:5000");
+        assert_eq!(rest("5000", &[password, ("rest", "127.0.0.1:1")]), "127.0.0.1:1");
+        assert_eq!([rest("", &[password]), rest("6379", &[password])], ["127.0.0.1:8080"; 2]);
+        assert!(rest("http", &[]).contains("PORT is no port's number"));
     }
 
     #[test]
