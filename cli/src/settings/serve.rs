@@ -286,6 +286,36 @@ mod tests {
     }
 
     #[test]
+    fn the_page_shows_the_sizes_for_the_least_memory() {
+        let page = include_str!("../../../docs/settings.md");
+        let ServeSettings { frontend, worker, .. } = parse(&[("memory-bytes", "512MiB")]).unwrap();
+        let memory = &frontend.memory;
+        for (row, bytes) in [
+            ("`search-memory-bytes`", frontend.index_bytes_max()),
+            ("the [margin]", frontend.index_margin_bytes()),
+            ("`owner-cache-bytes`", frontend.owner_cache_bytes),
+            ("`collection-memory-bytes`", frontend.collection_memory_bytes),
+            ("`follower-backlog-bytes`", frontend.follower_backlog_bytes),
+            ("tracked keys", memory.table_bytes),
+            ("a worker's `cache-bytes`", worker.cache_bytes),
+            ("a worker's `queue-bytes-max`", worker.queue_bytes_max),
+            ("`operation-bytes-max`", frontend.operation_bytes_max),
+            ("incomplete commands", memory.input_bytes),
+            ("pipelines that", memory.read_ahead_bytes),
+            ("the Lua memory", memory.lua_bytes),
+            ("all running scripts", memory.scripts_bytes),
+            ("one search query", memory.query_bytes),
+            ("large values that", memory.transit_bytes),
+            ("writes that are kept", memory.kept_writes_bytes),
+            ("one transaction for", memory.site_frame_bytes),
+        ] {
+            let line = page.lines().find(|line| line.starts_with(&format!("| {row}"))).unwrap();
+            let expected = format!("{} MiB", (bytes + (1 << 19)) >> 20);
+            assert_eq!(line.split('|').nth(6).unwrap().trim(), expected, "{row}");
+        }
+    }
+
+    #[test]
     fn both_roles_together_keep_to_the_memory() {
         for (memory, fits) in [("300MiB", false), ("512MiB", true), ("1GiB", true), ("64GiB", true)] {
             let ServeSettings { frontend, process, .. } = parse(&[("memory-bytes", memory)]).unwrap();
