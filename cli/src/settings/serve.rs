@@ -19,6 +19,11 @@ use super::{Environment, Flags, Problems, Reader, Role, sizing, tls};
 const WORKER_ID: &str = "w1";
 /// Where the frontend and the worker listen for each other.
 const INTERNAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+/// The default of the setting `log`. The ring, the links and the two roles are internal to this process, so only their
+/// warnings are of interest.
+const LOG: &str = "info,refinery_core=warn,tercet_cluster=warn,tercet_links=warn,tercet_membership=warn,\
+                   tercet_frontend::server=warn,tercet_frontend::lifecycle::driver=warn,\
+                   tercet_frontend::lifecycle::tenure=warn,tercet_worker=warn,tercet_worker::sole=info";
 const BYTES_MAX: &str = "database-bytes-max";
 
 #[derive(Clone, Debug)]
@@ -57,6 +62,12 @@ impl Role for ServeRole {
             "NAME",
             WORKER_ID,
             "The worker's name, which it keeps if the store grows into a cluster",
+        ),
+        Setting::new(
+            "log",
+            "FILTER",
+            "",
+            "The log level, or levels by module [default: `info`, without the lines on its ring and its two roles]",
         ),
     ];
 
@@ -124,6 +135,9 @@ pub(crate) fn read(
     let ((mut frontend, mut process), mut worker) =
         (frontend::read_common(&mut r), worker::read_common(&mut r));
     take_hosted_port(&mut r, &mut frontend);
+    if !r.is_set("log") {
+        process.log = LOG.to_owned();
+    }
     worker.id = WorkerId::new(WORKER_ID).expect("this name is valid");
     r.set("id", &mut worker);
     r.set("postgres", &mut worker);

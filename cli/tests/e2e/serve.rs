@@ -193,6 +193,8 @@ async fn an_ordinary_role_gets_a_whole_store_that_calls_one_copy_healthy() {
     let server = TestPostgres::start(&[]);
     let serve = Serve::start(&Database::create(&server).await.url, "ready").await;
     assert!(serve.printed.contains("committed") && serve.printed.contains("4.00 GiB"), "{}", serve.printed);
+    // A busy machine may add warnings.
+    assert!(serve.log().lines().filter(|line| line.contains("INFO")).count() <= 2, "{}", serve.log());
 
     let mut blocked = Client::connect(serve.resp).await;
     blocked.send(&encode(&["BLPOP", "jobs", "0"])).await;
