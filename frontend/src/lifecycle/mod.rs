@@ -44,6 +44,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use tercet_admission::Budget;
 use tercet_common::Incarnation;
 use tercet_config::{Config, LeftOut};
 use tercet_coordinator::shards::Shards;
@@ -54,7 +55,6 @@ use tercet_resp::socket::read_ahead_budget;
 use tercet_ring::ClusterIdentity;
 use tercet_session::abandonment::Pauses;
 use tercet_session::acl::{SettingDates, Users};
-use tercet_session::budget::Budget;
 use tercet_session::replies::Replies;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;

@@ -25,17 +25,18 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
+use tercet_admission::PARTIAL_BYTES_FREE;
+use tercet_admission::intake::Intake;
 use tercet_commands::{CommandError, Flag, Reply};
 use tercet_common::memory::OUT_OF_MEMORY;
 use tercet_hub::ledger::{Holding, Kind, Ledger};
 use tercet_runner::Failure;
 use tercet_session::Session;
-use tercet_session::budget::reply_bytes;
 use tercet_session::clients::{Buffers, Registration};
 use tercet_session::dispatch::{Command, Dispatcher};
+use tercet_session::encode::reply_bytes;
 use tercet_session::encode::{Slices, encode};
-use tercet_session::gateway::{Gateway, PARTIAL_BYTES_FREE};
-use tercet_session::intake::Intake;
+use tercet_session::gateway::Gateway;
 use tercet_session::multi::Queue;
 use tercet_session::pipeline::Call;
 use tokio::time::Sleep;
@@ -554,18 +555,17 @@ impl<S: Transport> Connection<S> {
     fn poll_read(&mut self, cx: &mut Context<'_>) -> bool {
         // While a command is blocked or paused, reading tells whether the client is still there.
         let (client, gateway) = (&self.registration.client, &self.dispatcher.gateway);
+        let all_input = gateway.budgets.input();
         let has_time = || match self.input.len() {
             ..READ_BYTES => client.is_paused() || client.is_blocked(),
-            bytes => bytes < BLOCKED_INPUT_BYTES_MAX && client.is_blocked() && !gateway.is_input_crowded(),
+            bytes => bytes < BLOCKED_INPUT_BYTES_MAX && client.is_blocked() && !all_input.is_crowded(),
         };
         let has_room = !self.is_output_full() || self.has_follower();
         let wanted = self.input_state == Input::Open && self.long_reply.is_none() && has_room;
         let short_since = self.short_since.take();
         let is_held_up = self.held.is_some() && !has_time();
         let is_timed = || {
-            self.dispatcher.awaits_turn()
-                && self.input.len() < WAITING_INPUT_BYTES
-                && !gateway.is_input_crowded()
+            self.dispatcher.awaits_turn() && self.input.len() < WAITING_INPUT_BYTES && !all_input.is_crowded()
         };
         if !wanted || self.awaits_login || is_held_up && !is_timed() {
             self.intake.stop_waiting();
@@ -575,7 +575,7 @@ impl<S: Transport> Connection<S> {
         let queued = self.dispatcher.session.multi.as_ref().map_or(0, Queue::bytes);
         let own = self.input.len() + self.scanner.held_bytes() + queued;
         if own > PARTIAL_BYTES_FREE && !is_held_up {
-            if gateway.is_input_full(own) {
+            if all_input.is_full(own) {
                 return self.refuse_input(CommandError::text(TOO_MUCH), Input::Broken);
             }
             if !gateway.config.memory.headroom.allows(INPUT_COPIES * own) {
@@ -588,7 +588,7 @@ impl<S: Transport> Connection<S> {
                 return false;
             }
         }
-        if self.intake.poll_read(cx, &gateway.passes, gateway.is_input_crowded()).is_pending() {
+        if self.intake.poll_read(cx, all_input.passes(), all_input.is_crowded()).is_pending() {
             return false;
         }
         match read_into(&mut self.stream, &mut self.input, cx) {
@@ -710,14 +710,14 @@ impl<S: Transport> Connection<S> {
         };
         let before = std::mem::replace(&mut self.partial_bytes, partial);
         if partial != before {
-            self.dispatcher.gateway.change_partial_bytes(before, partial);
+            self.dispatcher.gateway.budgets.input().change(before, partial);
         }
     }
 }
 
 impl<S> Drop for Connection<S> {
     fn drop(&mut self) {
-        self.dispatcher.gateway.change_partial_bytes(self.partial_bytes, 0);
+        self.dispatcher.gateway.budgets.input().change(self.partial_bytes, 0);
     }
 }
 

@@ -161,8 +161,8 @@ impl Output {
 
 #[cfg(test)]
 mod tests {
+    use tercet_admission::Budget;
     use tercet_common::memory::{Headroom, MemoryLimits};
-    use tercet_session::budget::Budget;
     use tokio::io::{AsyncReadExt, BufWriter, duplex};
 
     use super::*;

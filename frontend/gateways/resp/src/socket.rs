@@ -19,11 +19,11 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
+use tercet_admission::PARTIAL_BYTES_FREE;
+use tercet_admission::intake::FREE_BYTES;
+use tercet_admission::{Budget, Reserved};
 use tercet_common::memory::MemoryLimits;
 use tercet_session::abandonment::{Ahead, GivenUp, StaleInput};
-use tercet_session::budget::{Budget, Reserved};
-use tercet_session::gateway::PARTIAL_BYTES_FREE;
-use tercet_session::intake::FREE_BYTES;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 

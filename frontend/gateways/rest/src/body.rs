@@ -14,10 +14,10 @@ use bytes::Bytes;
 use http::{HeaderValue, header};
 use http_body_util::BodyExt;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use tercet_admission::intake::{Intake, PASS_TIMEOUT};
+use tercet_admission::{Budget, Reserved};
 use tercet_coordinator::OpError;
 use tercet_coordinator::ledger::{self, Holding};
-use tercet_session::budget::{Budget, Reserved};
-use tercet_session::intake::{Intake, PASS_TIMEOUT};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 

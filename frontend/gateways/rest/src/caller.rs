@@ -120,9 +120,10 @@ impl Caller {
         const ELEMENT_BYTES: usize = 96;
         let mut received = self.receive_up_to(body, self.app.gateway.command_bytes_max()).await?;
         let elements = memchr::memchr_iter(b',', &received.value).count();
-        received
-            .reserved
-            .add_leaving_room(&self.app.gateway.memory, received.value.len() + elements * ELEMENT_BYTES)?;
+        received.reserved.add_leaving_room(
+            self.app.gateway.budgets.memory(),
+            received.value.len() + elements * ELEMENT_BYTES,
+        )?;
         Ok(received)
     }
 
@@ -134,7 +135,8 @@ impl Caller {
             // needed another, two frontends could wait for each other.
             Some(None) => &Arc::new(Semaphore::new(1)),
         };
-        body::receive(body, bytes_max, self.app.body_time, &self.app.gateway.memory, body_permits).await
+        body::receive(body, bytes_max, self.app.body_time, self.app.gateway.budgets.memory(), body_permits)
+            .await
     }
 
     /// Returns the id under which the request's receipt is stored, or `None` if it has no `Idempotency-Key`.

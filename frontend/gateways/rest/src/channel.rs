@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tercet_commands::{Reply, double};
 use tercet_common::Database;
 use tercet_coordinator::ledger::Holding;
-use tercet_session::budget::reply_bytes;
+use tercet_session::encode::reply_bytes;
 use tercet_session::exchange::Exchange;
 
 use super::caller::Caller;

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use tercet_admission::{Share, Turn, Turns};
 use tercet_commands::{Args, Awaited, CommandError, Flag, Property, Reply, Wait, wrong_arity};
 use tercet_common::UnixMillis;
 use tercet_common::memory::OUT_OF_MEMORY;
@@ -28,9 +29,7 @@ use tokio_util::task::AbortOnDropHandle;
 use self::stages::{Admitted, Attempt, Stop};
 pub use self::stall::Stall;
 use super::access::guard;
-use super::admission::{Turn, Turns};
 use super::blocked::Blocked;
-use super::budget::Reserved;
 use super::command::table::{Entry, Overlap};
 use super::command::{Handler, SessionContext};
 use super::failover::HOLD;
@@ -42,10 +41,6 @@ use super::routing::{Routing, Search, ShardHold};
 use super::slowlog::Words;
 use super::stats::CommandResult;
 use super::{Session, monitor};
-
-/// The size of the steps in which memory is reserved, in bytes. Most commands of a pipeline fit into the last
-/// step, and need no atomic operation.
-const MEMORY_STEP_BYTES: usize = 4096;
 
 /// The size of a command's arguments, in bytes, above which it runs on a thread of its own.
 const INLINE_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -185,8 +180,7 @@ pub struct Dispatcher {
     pub started_at: Instant,
     turns: Turns,
     pub routing: Routing,
-    memory: Reserved,
-    operations: Reserved,
+    share: Share,
     /// Whether the gateway has already reserved the commands' memory while it received them, so
     /// that the dispatcher need not.
     pub(super) is_memory_reserved: bool,
@@ -200,7 +194,7 @@ pub struct Permit {
     pub coordinator: Coordinator,
     room: Option<Holding>,
     _hold: Option<ShardHold>,
-    _operation: Reserved,
+    _share: Share,
     _turn: Option<Arc<Turn>>,
     _timer: Option<DelayTimer>,
 }
@@ -240,8 +234,7 @@ impl Dispatcher {
             started_at: Instant::now(),
             turns: Turns::default(),
             routing: Routing::new(),
-            memory: Reserved::default(),
-            operations: Reserved::default(),
+            share: Share::default(),
             is_memory_reserved: false,
             is_pipeline_late: false,
         }
@@ -335,7 +328,7 @@ impl Dispatcher {
         Poll::Ready(Ok(Permit {
             coordinator: coordinator_of(&self.gateway, admitted.hold.as_ref()).clone(),
             room: admitted.room,
-            _operation: std::mem::take(&mut self.operations),
+            _share: std::mem::take(&mut self.share),
             _turn: admitted.turn,
             _hold: admitted.hold,
             _timer: self
@@ -391,10 +384,7 @@ impl Dispatcher {
     /// still needs. A blocked command counts in the ledger instead, or it could keep out the write that it waits for.
     fn release(&mut self) {
         let bytes = if self.pipeline.is_blocked() { 0 } else { self.pipeline.bytes() };
-        self.memory.shrink_to(bytes.next_multiple_of(MEMORY_STEP_BYTES));
-        if self.pipeline.len() <= self.operations.amount() / 2 {
-            self.operations.shrink_to(self.pipeline.len());
-        }
+        self.share.shrink(self.pipeline.len(), bytes);
     }
 
     fn launch(

@@ -195,6 +195,28 @@ fn length(kind: u8, n: usize, out: &mut BytesMut) {
     line(kind, n.format_into(&mut NumBuffer::new()).as_bytes(), out);
 }
 
+/// Estimates the memory that a reply takes, in bytes. Long arrays are sampled.
+pub fn reply_bytes(reply: &Reply) -> usize {
+    /// The approximate number of elements that are sampled to estimate the size of a longer array in a reply.
+    const SAMPLE_LEN: usize = 4096;
+
+    fn sampled<T>(items: &[T], bytes: impl Fn(&T) -> usize) -> usize {
+        let step = items.len() / SAMPLE_LEN + 1;
+        items.iter().step_by(step).map(bytes).sum::<usize>() * step
+    }
+    let content = match reply {
+        Reply::Simple(text) | Reply::Error(text) => text.len(),
+        Reply::Number(text) | Reply::BigNumber(text) => text.len(),
+        Reply::Bulk(bytes) | Reply::Verbatim(bytes) => bytes.len(),
+        Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => sampled(items, reply_bytes),
+        Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::MapOrPairs(pairs) => {
+            sampled(pairs, |(first, second)| reply_bytes(first) + reply_bytes(second))
+        }
+        _ => 0,
+    };
+    size_of::<Reply>() + content
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

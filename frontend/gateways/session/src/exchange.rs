@@ -21,10 +21,10 @@ use tokio::time::Sleep;
 use super::Session;
 use super::acl::Account;
 use super::blocked::Interrupted;
-use super::budget::reply_bytes;
 use super::clients::{Peer, Registration, Unblock};
 use super::command::table::Entry;
 use super::dispatch::{Command, Dispatcher, Permit};
+use super::encode::reply_bytes;
 use super::gateway::Gateway;
 use super::pipeline::Disposition;
 

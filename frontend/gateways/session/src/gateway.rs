@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering}
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use tercet_admission::{Admission, Budgets};
 use tercet_common::UnixMillis;
 use tercet_config::Config;
 use tercet_coordinator::Coordinator;
@@ -16,8 +17,6 @@ use tercet_hub::Hub;
 use tercet_indexes::Indexes;
 use tercet_monitoring::symptom::Symptom;
 
-use super::admission::Admission;
-use super::budget::Budget;
 use super::clients::Clients;
 use super::command::table::CommandTable;
 use super::dispatch::Stall;
@@ -38,14 +37,6 @@ pub const REDIS_VERSION: &str = "7.2.4";
 
 /// How old the cluster's state in INFO may be.
 const STATUS_AGE_MAX: Duration = Duration::from_secs(1);
-
-/// The size, in bytes, up to which a client's incomplete command is accepted even if
-/// [the input is full](Gateway::is_input_full).
-pub const PARTIAL_BYTES_FREE: usize = 1024 * 1024;
-
-/// A command of several values (MSET) may be this many times as long as the longest value, and at
-/// most 1 GiB.
-const VALUES_PER_COMMAND: usize = 4;
 
 /// The state that all clients of a frontend share, over RESP and HTTP alike: the coordinator, the
 /// command table, the users, the limits and the statistics.
@@ -72,11 +63,7 @@ pub struct Gateway {
     pub(crate) site: Site,
     pub(super) saving: Saving,
     pub admission: Admission,
-    /// The budget for the bytes of all commands in flight: the setting
-    /// `operation-bytes-max`.
-    pub memory: Budget,
-    /// The budget for the number of commands in flight: the setting `operations-max`.
-    pub(super) operations: Budget,
+    pub budgets: Budgets,
     /// The maximum number of connected clients: the parameter `maxclients`.
     pub clients_max: AtomicUsize,
     /// The time in seconds after which an idle client is disconnected: the parameter `timeout`. 0 means never.
@@ -90,10 +77,6 @@ pub struct Gateway {
     pub run_id: String,
     status: Mutex<Option<(Instant, Arc<ClusterStatus>)>>,
     draining: AtomicBool,
-    partial_bytes: AtomicUsize,
-    /// The passes that let a few clients go on reading large commands while memory is short. See
-    /// [`super::intake`].
-    pub passes: Arc<tokio::sync::Semaphore>,
     http_warned_at: AtomicI64,
 }
 
@@ -122,13 +105,11 @@ impl Gateway {
             source: Source::new(coordinator.clone(), config.follower_backlog_bytes),
             site: Site::new(coordinator.clone()),
             admission: Admission::new(coordinator.hub().scheduler()),
-            memory: Budget::within(config.operation_bytes_max, &config.memory.headroom),
-            operations: Budget::new(config.operations_max),
+            budgets: Budgets::new(&config),
             clients_max: config.clients_max.into(),
             stall: Stall::new(&config),
             idle_seconds_max: AtomicU64::new(0),
             parameters: Mutex::default(),
-            passes: Arc::new(tokio::sync::Semaphore::new(config.memory.input_passes)),
             config,
             coordinator,
             table,
@@ -146,7 +127,6 @@ impl Gateway {
             run_id: format!("{:032x}{:08x}", rand::random::<u128>(), rand::random::<u32>()),
             status: Mutex::default(),
             draining: AtomicBool::new(false),
-            partial_bytes: AtomicUsize::new(0),
             http_warned_at: AtomicI64::new(0),
         }
     }
@@ -165,8 +145,9 @@ impl Gateway {
         is_with_one_shard || self.coordinator.shards().is_some()
     }
 
+    #[inline]
     pub fn command_bytes_max(&self) -> usize {
-        self.config.value_bytes_max.saturating_mul(VALUES_PER_COMMAND).min(2 * Config::VALUE_BYTES_CEILING)
+        self.budgets.input().command_bytes_max()
     }
 
     /// Returns the cluster's status as of at most [`STATUS_AGE_MAX`] ago. It is cached because
@@ -210,32 +191,6 @@ impl Gateway {
 
     pub fn is_draining(&self) -> bool {
         self.draining.load(Ordering::Acquire)
-    }
-
-    /// Bytes of incomplete commands, of all clients.
-    pub fn partial_bytes(&self) -> usize {
-        self.partial_bytes.load(Ordering::Relaxed)
-    }
-
-    /// Whether the incomplete and waiting commands of all clients have reached their limit, for a client that holds
-    /// `own` bytes of them. If so, it is disconnected if that is more than [`PARTIAL_BYTES_FREE`], and its command may
-    /// not wait for room. One command of its own does not count, so that a command may be larger than the limit.
-    pub fn is_input_full(&self, own: usize) -> bool {
-        self.partial_bytes().saturating_sub(own.min(self.command_bytes_max()))
-            >= self.config.memory.input_bytes
-    }
-
-    /// Whether incomplete and waiting commands take so much memory that a client needs a [pass](super::intake) to read
-    /// a large one.
-    pub fn is_input_crowded(&self) -> bool {
-        self.partial_bytes() > self.config.memory.input_bytes / 8
-    }
-
-    /// Updates the total of [`Self::partial_bytes`] for one client, whose incomplete commands took
-    /// `before` bytes and take `after` bytes.
-    pub fn change_partial_bytes(&self, before: usize, after: usize) {
-        // The addition wraps around, so it subtracts if `after` is the smaller.
-        self.partial_bytes.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
     }
 
     /// Whether to log a warning about an HTTP request on the RESP port. As in Redis, it returns `true` at most once

@@ -10,9 +10,7 @@
 pub mod abandonment;
 pub mod access;
 pub mod acl;
-mod admission;
 pub mod blocked;
-pub mod budget;
 pub mod clients;
 pub mod command;
 pub mod discovery;
@@ -26,7 +24,6 @@ pub mod freshness;
 pub mod gateway;
 mod growth;
 mod health;
-pub mod intake;
 pub mod kept;
 mod keyspace;
 pub mod latency;

@@ -16,11 +16,11 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use tercet_admission::Turn;
 use tercet_commands::{Flag, Property, Reply};
 use tercet_runner::{Failure, Meter, Pending};
 
 use super::Session;
-use super::admission::Turn;
 use super::command::table::{Entry, Overlap};
 use super::slowlog::Words;
 

@@ -1,7 +1,7 @@
 //! Tests of receipts: relayed commands have all run, their replies are lost, and a successor has to answer
 //! them.
 
-use tercet_session::budget::Budget;
+use tercet_admission::Budget;
 use tercet_session::clients::Peer;
 use tokio::io::DuplexStream;
 

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
+use tercet_admission::Budget;
 use tercet_coordinator::OpError;
 use tercet_coordinator::gated::HANG;
-use tercet_session::budget::Budget;
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 

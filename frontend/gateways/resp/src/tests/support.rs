@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tercet_admission::Budget;
 use tercet_config::{Config, Secret};
 use tercet_coordinator::gated::{GatedEngine, engine_over};
 use tercet_coordinator::memory::MemoryEngine;
-use tercet_session::budget::Budget;
 use tercet_session::clients::{Peer, Port};
 use tercet_session::command::table::TABLE;
 use tercet_session::gateway::Gateway;

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use tercet_admission::{Demand, Need, Turn, Turns};
 use tercet_commands::{CommandError, Flag, Property, Reply};
 use tercet_coordinator::memory_line::LARGE_WRITE_BYTES;
 use tercet_coordinator::{Busy, OpError};
@@ -15,8 +16,7 @@ use tercet_hub::ledger::Holding;
 use tercet_runner::Failure;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Command, Dispatcher, Hooks, MEMORY_STEP_BYTES, Replay, Waiting, uses_data};
-use crate::admission::{Demand, Turn, Turns};
+use super::{Command, Dispatcher, Hooks, Replay, Waiting, uses_data};
 use crate::command::table::{Entry, unknown_command};
 use crate::freshness::{Cached, uses_functions};
 use crate::gateway::Gateway;
@@ -315,7 +315,7 @@ impl Dispatcher {
             // The replies QUEUED are no work.
             ahead: self.pipeline.len().saturating_sub(queued),
             behind: command.behind,
-            in_flight: self.gateway.operations.used(),
+            in_flight: self.gateway.budgets.in_flight(),
         };
         if let Poll::Ready(turn) = self.turns.poll_admit(cx, &self.gateway.admission, demand, attempt.now) {
             command.turn = turn;
@@ -364,13 +364,8 @@ impl Dispatcher {
         };
         self.release();
         attempt.command.waiting_bytes = weight;
-        let operations = &self.gateway.operations;
-        let cause = match retry {
-            None => Busy::LargeWrites,
-            Some(_) if operations.used() >= operations.max => Busy::Operations,
-            Some(_) => Busy::Memory,
-        };
-        if self.gateway.is_input_full(weight) {
+        let cause = if retry.is_some() { self.gateway.budgets.cause_of_wait() } else { Busy::LargeWrites };
+        if self.gateway.budgets.input().is_full(weight) {
             return Err(self.abort(attempt.entry, OpError::Busy(cause)));
         }
         Err(self.wait(attempt, cause, self.gateway.config.slow_timeout, retry))
@@ -396,26 +391,17 @@ impl Dispatcher {
     }
 
     /// Adds a command to this client's share of the budgets. Returns whether it fits.
-    ///
-    /// A client counts for at most half of the memory, so a command of any size can run beside
-    /// others. Only a client with nothing in flight may use the second half of a budget, so deep
-    /// pipelines and slow readers cannot shut others out. A frontend without headroom runs one command of each client at a
-    /// time, because the size of their replies is unknown.
     fn reserve(&mut self, entry: &Entry, weight: usize) -> bool {
         if !uses_data(entry) {
             return true;
         }
-        let Gateway { memory, operations, config, .. } = &*self.gateway;
-        if !self.pipeline.is_empty() && config.memory.headroom.left() == 0 {
-            return false;
-        }
-        let divisor = if self.pipeline.is_empty() { 1 } else { 2 };
-        let bytes = (self.pipeline.bytes() + weight).next_multiple_of(MEMORY_STEP_BYTES);
-        let bytes = if self.pipeline.is_empty() { bytes.min(memory.max / 2) } else { bytes };
-        // Blocked clients must not keep out the write that they wait for.
-        let count = self.pipeline.len() + usize::from(!entry.has(Flag::Blocking));
-        (self.is_memory_reserved || self.memory.grow_to(memory, bytes, memory.max / divisor))
-            && self.operations.grow_to(operations, count, operations.max / divisor)
+        let need = Need {
+            // Blocked clients must not keep out the write that they wait for.
+            commands: self.pipeline.len() + usize::from(!entry.has(Flag::Blocking)),
+            bytes: (!self.is_memory_reserved).then(|| self.pipeline.bytes() + weight),
+            is_first: self.pipeline.is_empty(),
+        };
+        self.share.grow(&self.gateway.budgets, need)
     }
 
     /// Lets a command wait, or refuses it as BUSY once it has waited for `timeout`. `retry` is for waits

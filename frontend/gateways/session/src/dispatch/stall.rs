@@ -121,12 +121,12 @@ impl Dispatcher {
                 true => CommandError::text(STALLED).into(),
                 false => OpError::Uncertain.into(),
             });
-        let budgets = (std::mem::take(&mut self.memory), std::mem::take(&mut self.operations));
+        let share = std::mem::take(&mut self.share);
         tokio::spawn(async move {
             for (pending, _turn) in detached {
                 let _ = pending.await;
             }
-            drop(budgets);
+            drop(share);
         });
     }
 

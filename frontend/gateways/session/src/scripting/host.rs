@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tercet_admission::Reserved;
 use tercet_commands::{Args, CommandError, Flag, Notice, Property, Reply};
 use tercet_common::memory::{Headroom, TRANSACTION_KEY_BYTES};
 use tercet_common::{Database, UnixMillis};
@@ -15,7 +16,6 @@ use super::running::Registration;
 use crate::Session;
 use crate::access::client_info;
 use crate::acl::log;
-use crate::budget::Reserved;
 use crate::command::table::{Entry, Unresolved};
 use crate::command::{Handler, SessionContext, search};
 use crate::gateway::Gateway;
@@ -123,9 +123,7 @@ impl ScriptHost {
     fn check_memory(&mut self) -> Result<(), Halt> {
         let keys = self.scope.draft().keys().len() * TRANSACTION_KEY_BYTES;
         let bytes = (self.lua_bytes + self.written_bytes + keys).saturating_sub(Headroom::SMALL_BYTES);
-        let budget = &self.gateway.scripting.memory;
-        self.reserved.shrink_to(bytes);
-        match self.reserved.grow_to(budget, bytes, budget.max) {
+        match self.reserved.resize(&self.gateway.scripting.memory, bytes) {
             true => Ok(()),
             false => Err(CommandError::fatal(NO_MEMORY).into()),
         }

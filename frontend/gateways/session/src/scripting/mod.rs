@@ -14,6 +14,7 @@ pub(crate) mod scripts;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tercet_admission::Budget;
 use tercet_commands::{CodeSource, CommandError};
 use tercet_common::memory::MemoryLimits;
 use tercet_coordinator::Coordinator;
@@ -24,7 +25,6 @@ use self::functions::Functions;
 use self::invocation::Form;
 use self::running::Running;
 use self::scripts::Scripts;
-use crate::budget::Budget;
 use crate::command::table::Entry;
 
 const NO_SANDBOX: &str = "ERR not enough memory for a Lua interpreter";

@@ -7,9 +7,16 @@
 //! Clients that ask for little are *interactive*: they need no turn, or get one from a small reserve. Their delay steers
 //! the scheduler, whose window limits the turns of all other clients. A connection that many such clients share is
 //! interactive too: see [`allowance`].
+//!
+//! Beside the turns, fixed [`Budgets`] bound the number and the bytes of the commands in flight, and the [`Input`] that
+//! has yet to start.
 
 mod allowance;
+mod budget;
+mod budgets;
 mod client;
+mod input;
+pub mod intake;
 mod limit;
 mod pacer;
 mod queue;
@@ -30,7 +37,10 @@ use tercet_scheduler::{Job, Scheduler};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-pub(crate) use self::client::{Demand, Turns};
+pub use self::budget::{Budget, Reserved};
+pub use self::budgets::{Budgets, Need, Share};
+pub use self::client::{Demand, Turns};
+pub use self::input::{Input, PARTIAL_BYTES_FREE};
 use self::limit::Limit;
 use self::pacer::Pacer;
 use self::queue::{Queue, TurnShare};
@@ -56,7 +66,7 @@ pub struct Admission {
 }
 
 impl Admission {
-    pub(crate) fn new(scheduler: &Scheduler) -> Self {
+    pub fn new(scheduler: &Scheduler) -> Self {
         Self {
             reads: Gate::new("reads", scheduler.clone()),
             writes: Gate::new("writes", scheduler.clone()),
@@ -74,12 +84,12 @@ impl Admission {
 
     /// Notes that a writer waits outside admission for background work, such as eviction, so that a lasting slowdown
     /// is reported with this cause.
-    pub(crate) fn note_wait(&self, cause: &'static str) {
+    pub fn note_wait(&self, cause: &'static str) {
         self.pacer.lock().note_wait(cause, std::time::Instant::now());
     }
 
     /// The reason why background work has been slowing writers down for some time, if it has.
-    pub(crate) fn slowdown(&self) -> Option<&'static str> {
+    pub fn slowdown(&self) -> Option<&'static str> {
         self.pacer.lock().lasting_cause(std::time::Instant::now())
     }
 
@@ -89,10 +99,11 @@ impl Admission {
     }
 
     /// The cause to report for a command that has got no turn in time.
-    pub(crate) fn cause_of_wait(&self, writes: bool) -> Busy {
+    pub fn cause_of_wait(&self, writes: bool) -> Busy {
         if writes && self.has_debt() { Busy::Checkpoint } else { Busy::Operations }
     }
 
+    #[inline]
     fn gate(&self, writes: bool) -> &Arc<Gate> {
         if writes { &self.writes } else { &self.reads }
     }
@@ -103,7 +114,7 @@ impl Admission {
 
     /// Opens up the limits for reads and writes. Call it when a command has found no quorum: its delay was not
     /// caused by queueing, and the waiting clients should get their errors soon.
-    pub(crate) fn open(&self) {
+    pub fn open(&self) {
         for gate in [&self.reads, &self.writes] {
             gate.state.lock().queue.limit.open();
         }
@@ -139,7 +150,7 @@ struct State {
 }
 
 /// The permission for a few commands of one client to run. It counts against the limit until it is dropped.
-pub(crate) struct Turn {
+pub struct Turn {
     gate: Arc<Gate>,
     share: TurnShare,
     began_at: Instant,

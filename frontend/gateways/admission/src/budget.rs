@@ -1,21 +1,17 @@
-//! Limits on the bytes and commands that all clients together have in flight.
+//! A limit that many clients share, and one client's part of it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use tercet_commands::Reply;
 use tercet_common::memory::Headroom;
 use tercet_coordinator::{Busy, OpError};
 use tercet_hub::ledger::margin;
-
-/// The approximate number of elements that are sampled to estimate the size of a longer array in a reply.
-const SAMPLE_LEN: usize = 4096;
 
 /// A shared counter with a limit. Cheap to clone.
 #[derive(Clone)]
 pub struct Budget {
     used: Arc<AtomicUsize>,
-    pub(super) max: usize,
+    max: usize,
     /// For a budget of bytes, the memory that the frontend has left. No share grows beyond what that allows.
     headroom: Option<Headroom>,
 }
@@ -37,12 +33,18 @@ impl Budget {
         Self { headroom: Some(headroom.clone()), ..Self::new(max) }
     }
 
-    pub(super) fn used(&self) -> usize {
+    #[inline]
+    pub(crate) fn max(&self) -> usize {
+        self.max
+    }
+
+    #[inline]
+    pub(crate) fn used(&self) -> usize {
         self.used.load(Ordering::Relaxed)
     }
 
     /// Returns whether over a quarter of the budget is used, in which case large HTTP bodies need a
-    /// [pass](super::intake). The threshold is low so that bodies which came without one still have
+    /// [pass](crate::intake). The threshold is low so that bodies which came without one still have
     /// room for their parsed form.
     pub fn is_crowded(&self) -> bool {
         self.used() > self.max / 4
@@ -56,6 +58,7 @@ impl Budget {
 }
 
 impl Reserved {
+    #[inline]
     pub fn amount(&self) -> usize {
         self.amount
     }
@@ -74,9 +77,17 @@ impl Reserved {
         self.grow_to(budget, own, limit).then_some(()).ok_or(OpError::Busy(Busy::Memory))
     }
 
+    /// Makes the share exactly `amount`, and returns whether the budget has room for that.
+    #[inline]
+    pub fn resize(&mut self, budget: &Budget, amount: usize) -> bool {
+        self.shrink_to(amount);
+        self.grow_to(budget, amount, budget.max)
+    }
+
     /// Grows this reservation to at least `amount`, and returns `true`. Returns `false` without a
     /// change if the budget's total use would then exceed `limit`, or the frontend has too little memory left.
-    pub(super) fn grow_to(&mut self, budget: &Budget, amount: usize, limit: usize) -> bool {
+    #[inline]
+    pub(crate) fn grow_to(&mut self, budget: &Budget, amount: usize, limit: usize) -> bool {
         let more @ 1.. = amount.saturating_sub(self.amount) else { return true };
         if budget.headroom.as_ref().is_some_and(|headroom| !headroom.allows(amount)) {
             return false;
@@ -87,6 +98,7 @@ impl Reserved {
     }
 
     /// Gives back the part of the share that exceeds `amount`.
+    #[inline]
     pub fn shrink_to(&mut self, amount: usize) {
         if let Some(used) = self.used.as_ref().filter(|_| amount < self.amount) {
             used.fetch_sub(std::mem::replace(&mut self.amount, amount) - amount, Ordering::Relaxed);
@@ -95,26 +107,25 @@ impl Reserved {
 }
 
 impl Drop for Reserved {
+    #[inline]
     fn drop(&mut self) {
         self.shrink_to(0);
     }
 }
 
-/// Estimates the memory that a reply takes, in bytes. Long arrays are sampled.
-pub fn reply_bytes(reply: &Reply) -> usize {
-    fn sampled<T>(items: &[T], bytes: impl Fn(&T) -> usize) -> usize {
-        let step = items.len() / SAMPLE_LEN + 1;
-        items.iter().step_by(step).map(bytes).sum::<usize>() * step
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shares_stay_within_the_budget_and_return_to_it() {
+        let budget = Budget::new(100);
+        let mut first = budget.reserve(60).unwrap();
+        assert_eq!(budget.reserve(41).map(drop), Err(OpError::Busy(Busy::Memory)));
+        let second = budget.reserve(30).unwrap();
+        assert!(!first.resize(&budget, 71) && first.amount() == 60);
+        assert!(first.resize(&budget, 10) && budget.used() == 40);
+        drop((first, second));
+        assert_eq!(budget.used(), 0);
     }
-    let content = match reply {
-        Reply::Simple(text) | Reply::Error(text) => text.len(),
-        Reply::Number(text) | Reply::BigNumber(text) => text.len(),
-        Reply::Bulk(bytes) | Reply::Verbatim(bytes) => bytes.len(),
-        Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => sampled(items, reply_bytes),
-        Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::MapOrPairs(pairs) => {
-            sampled(pairs, |(first, second)| reply_bytes(first) + reply_bytes(second))
-        }
-        _ => 0,
-    };
-    size_of::<Reply>() + content
 }

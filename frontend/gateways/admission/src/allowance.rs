@@ -35,6 +35,7 @@ pub(super) struct Allowance {
 
 impl Allowance {
     /// Notes that input has arrived. One arrival earns a turn at most, so that longer pipelines gain nothing from pauses.
+    #[inline]
     pub(super) fn received(&mut self, has_unanswered: bool, now: Instant) {
         if let Some(before) = self.received_at.replace(now).filter(|_| has_unanswered) {
             let earned = now.saturating_duration_since(before).as_micros() * COST_PER_MICROSECOND;
@@ -43,6 +44,7 @@ impl Allowance {
     }
 
     /// Makes the next arrival earn nothing.
+    #[inline]
     pub(super) fn discount_next_input(&mut self) {
         self.received_at = None;
     }

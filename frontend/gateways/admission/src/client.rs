@@ -40,21 +40,21 @@ const MULTIPLEXED_COMMANDS_MAX: usize = 256;
 const SQUASHED_COST_MAX: usize = 4 * 1024;
 
 /// Describes a command that asks for admission, so that its cost can be estimated.
-pub(crate) struct Demand {
-    pub(crate) writes: bool,
+pub struct Demand {
+    pub writes: bool,
     /// The size of the command's arguments, in bytes. For a write, it is the bytes that the previous write stored,
     /// if those are more.
-    pub(crate) bytes: usize,
+    pub bytes: usize,
     /// The number of the client's commands in flight. `behind` estimates how many wait after this one.
-    pub(crate) ahead: usize,
-    pub(crate) behind: usize,
+    pub ahead: usize,
+    pub behind: usize,
     /// The number of commands that all clients together have in flight.
-    pub(crate) in_flight: usize,
+    pub in_flight: usize,
 }
 
 /// One client's state in admission: the turn that it holds or awaits, and the cost of its recent commands.
 #[derive(Default)]
-pub(crate) struct Turns {
+pub struct Turns {
     awaited: Option<oneshot::Receiver<Turn>>,
     /// When the client looks again whether its queue moves, and how many that had served at the last look.
     next_look: Option<(Instant, u64)>,
@@ -88,7 +88,8 @@ pub(crate) struct Turns {
 impl Turns {
     /// Polls for a command's admission. Once the command may start, this returns its turn, which it must hold until
     /// it is answered, or `None` if it needs no turn.
-    pub(crate) fn poll_admit(
+    #[inline]
+    pub fn poll_admit(
         &mut self,
         cx: &mut Context<'_>,
         admission: &Admission,
@@ -106,7 +107,7 @@ impl Turns {
 
     /// Checks the wait of a command that [`Self::poll_admit`] has not admitted. Fails once its queue has served nobody
     /// for `timeout`. Otherwise it returns when to check again, unless the wait is the pacer's, which ends by itself.
-    pub(crate) fn check_wait(
+    pub fn check_wait(
         &mut self,
         admission: &Admission,
         writes: bool,
@@ -223,41 +224,49 @@ impl Turns {
 
     /// Whether the delay of a command that started at this time should steer the scheduler. On a multiplexed
     /// connection, an earlier burst or large command was the doing of one caller, and is not held against the others.
-    pub(crate) fn is_interactive(&self, started_at: Instant) -> bool {
+    #[inline]
+    pub fn is_interactive(&self, started_at: Instant) -> bool {
         self.usage.is_interactive(started_at) || self.is_backlog_covered
     }
 
-    pub(crate) fn is_waiting(&self) -> bool {
+    #[inline]
+    pub fn is_waiting(&self) -> bool {
         self.awaited.is_some()
     }
 
     /// See [`Allowance::received`].
-    pub(crate) fn received(&mut self, has_unanswered: bool, now: Instant) {
+    #[inline]
+    pub fn received(&mut self, has_unanswered: bool, now: Instant) {
         self.allowance.received(has_unanswered, now);
     }
 
     /// See [`Allowance::discount_next_input`].
-    pub(crate) fn discount_next_input(&mut self) {
+    #[inline]
+    pub fn discount_next_input(&mut self) {
         self.allowance.discount_next_input();
     }
 
     /// Whether the command that was admitted last is cheap enough to be squashed.
-    pub(crate) fn is_cheap(&self) -> bool {
+    #[inline]
+    pub fn is_cheap(&self) -> bool {
         self.last_cost <= SQUASHED_COST_MAX
     }
 
     /// Gives up the rest of the present turn, which then ends with its last answer.
-    pub(crate) fn pause(&mut self) {
+    #[inline]
+    pub fn pause(&mut self) {
         self.present = None;
     }
 
-    pub(crate) fn computed(&mut self, time: Duration) {
+    #[inline]
+    pub fn computed(&mut self, time: Duration) {
         self.computed = [self.computed[1], time];
     }
 
     /// Records what the client's commands have computed on other threads and written, when one of them is answered. If
     /// that is more than a turn, the client is bulk at once, because the command's delay is its own doing.
-    pub(crate) fn finished(&mut self, thread_time: Duration, written_bytes: usize, now: Instant) {
+    #[inline]
+    pub fn finished(&mut self, thread_time: Duration, written_bytes: usize, now: Instant) {
         let thread_cost = thread_time.as_micros() as usize * COST_PER_MICROSECOND;
         self.thread_cost += thread_cost;
         self.written_bytes = self.written_bytes.max(written_bytes);
@@ -266,7 +275,8 @@ impl Turns {
         }
     }
 
-    pub(crate) fn replied(&mut self, bytes: usize) {
+    #[inline]
+    pub fn replied(&mut self, bytes: usize) {
         self.reply_bytes = bytes;
     }
 }
@@ -415,7 +425,7 @@ mod tests {
         admission.writes.state.lock().served += 1;
         assert_eq!(check(TIMEOUT), Ok(Some(start + 2 * TIMEOUT)));
         assert_eq!(check(2 * TIMEOUT), Err(Busy::Checkpoint));
-        sleep(2 * super::super::INTERVAL).await;
+        sleep(2 * crate::INTERVAL).await;
         assert_eq!(admission.writes.state.lock().queue.len(), 0);
     }
 }

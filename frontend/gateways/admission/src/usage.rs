@@ -27,12 +27,14 @@ impl Usage {
         owed <= BURST
     }
 
+    #[inline]
     pub(super) fn note_bulk(&mut self, now: Instant) {
         self.bulk_at = Some(now);
     }
 
     /// Whether a command that started at this time is interactive. The short end of a long pipeline is not, or a bulk
     /// client would yield to itself.
+    #[inline]
     pub(super) fn is_interactive(&self, started_at: Instant) -> bool {
         self.bulk_at.is_none_or(|at| started_at >= at + MEMORY)
     }

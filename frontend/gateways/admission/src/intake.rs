@@ -44,6 +44,7 @@ enum Pass {
 impl Intake {
     /// Ready once the client may read. A caller that stops polling after `Pending` must call
     /// [`Self::stop_waiting`].
+    #[inline]
     pub fn poll_read(&mut self, cx: &mut Context<'_>, passes: &Arc<Semaphore>, is_crowded: bool) -> Poll<()> {
         if !is_crowded {
             self.stop_waiting();
@@ -57,6 +58,7 @@ impl Intake {
         Poll::Ready(())
     }
 
+    #[inline]
     pub fn read(&mut self, bytes: usize) {
         let renewals = self.read_bytes / RENEWAL_BYTES;
         self.read_bytes = self.read_bytes.saturating_add(bytes);
@@ -67,6 +69,7 @@ impl Intake {
         }
     }
 
+    #[inline]
     pub fn stop_waiting(&mut self) {
         if matches!(self.pass, Pass::Awaited(_)) {
             self.pass = Pass::None;
@@ -74,12 +77,14 @@ impl Intake {
     }
 
     /// Gives the pass back. Call it when the command has started.
+    #[inline]
     pub fn release(&mut self) {
         *self = Self::default();
     }
 
     /// Gives back a pass that has timed out. Returns when to call again, if a pass is still
     /// held. Must be called while the connection waits for anything but its turn.
+    #[inline]
     pub fn check_pass(&mut self) -> Option<Instant> {
         let Pass::Held { until, .. } = self.pass else { return None };
         if Instant::now() < until {
