@@ -9,7 +9,7 @@
 #
 # That requires a password from clients. Without it there is none, and protected mode is off, because inside its container
 # Tercet has to listen on all addresses. Its ports are published on the host's loopback only, so other machines cannot
-# reach it. Add the password before you change that address.
+# reach it, but every user of the host can. Add the password on a shared host, and before you change that address.
 
 services:
   tercet:

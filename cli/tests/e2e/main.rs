@@ -36,6 +36,7 @@ mod messaging;
 mod metrics;
 mod newcomer;
 mod operating;
+mod other_users;
 mod pages;
 mod readme;
 mod recovery;

@@ -10,6 +10,7 @@ pub mod fail_stop;
 pub mod file;
 pub mod idle;
 pub mod net;
+pub mod owner;
 #[cfg(feature = "simulation")]
 pub mod simulation;
 pub mod statistics;

@@ -105,7 +105,7 @@ settings! {
         /// It has its effect again only at a restart after a frontend has been active without it.
         pub reset_default_user: bool,
 
-        /// Without a password, refuse clients on an address that is not loopback
+        /// Without a password, refuse other machines, and other Unix users except root
         #[setting("protected-mode", "YES|NO", default = "yes", parse = yes_no, compare = as_yes_no)]
         pub protected_mode: bool,
 

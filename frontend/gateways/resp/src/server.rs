@@ -3,16 +3,16 @@
 //! commands in flight a limited time to finish.
 
 use std::io;
-use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use tercet_config::Config;
 use tercet_coordinator::Coordinator;
 use tercet_monitoring::metrics;
 use tercet_os::net::TcpListener;
-use tercet_session::access::PROTECTED;
+use tercet_os::owner;
 use tercet_session::clients::{KEEPALIVE, Peer};
 use tercet_session::command::table::{CommandTable, TABLE};
 use tercet_session::gateway::Gateway;
@@ -29,7 +29,6 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 const TLS_REQUIRED: &[u8] = b"-ERR this port requires TLS\r\n";
 pub const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
-static DENIED: LazyLock<String> = LazyLock::new(|| format!("-{PROTECTED}\r\n"));
 
 /// Serves RESP until `shutdown`, then lets commands in flight finish, for a bounded time.
 ///
@@ -57,7 +56,7 @@ pub(super) async fn serve_table(
     let accepting =
         accept(Listener::new(listener, gateway.config.tls.clone()), &gateway.config, |stream, peer| {
             if let Err(refusal) = admit(&gateway, &peer) {
-                return stream.refuse(refusal);
+                return stream.refuse(&refusal);
             }
             let (remote, gateway) = (peer.remote.clone(), gateway.clone());
             let socket = Socket::new(stream, read_ahead.clone());
@@ -109,7 +108,8 @@ pub async fn accept(listener: Listener, config: &Config, mut serve: impl FnMut(S
                 let (remote, local) = (remote.to_string(), tercet_tls::canonical(local).to_string());
                 let (fd, certified_names) =
                     (stream.tcp().descriptor(), stream.certified_names(config.certificate_user));
-                let peer = Peer { remote, local, fd, certified_names, ..Peer::default() };
+                let is_other_user = owner::is_other_user(stream.tcp());
+                let peer = Peer { remote, local, fd, certified_names, is_other_user, ..Peer::default() };
                 serve(stream, peer);
             }
             Err(error) => tracing::debug!(%error, "client was gone before it was served"),
@@ -119,10 +119,9 @@ pub async fn accept(listener: Listener, config: &Config, mut serve: impl FnMut(S
 
 /// Counts a new client in the statistics, and decides whether it may connect. On a refusal, the
 /// error is the RESP reply to send before closing the connection.
-pub fn admit(gateway: &Gateway, peer: &Peer) -> Result<(), &'static [u8]> {
+pub fn admit(gateway: &Gateway, peer: &Peer) -> Result<(), Bytes> {
     gateway.stats.connections.fetch_add(1, Ordering::Relaxed);
-    let remote = peer.ip().unwrap_or(IpAddr::from([0; 4]));
-    let Some((text, reason)) = refusal(gateway, remote) else { return Ok(()) };
+    let Some((text, reason)) = refusal(gateway, peer) else { return Ok(()) };
     gateway.stats.connections_rejected.fetch_add(1, Ordering::Relaxed);
     metrics::CLIENTS_REFUSED.counter(&[reason]).increment(1);
     if text == TOO_MANY_CLIENTS {
@@ -131,15 +130,16 @@ pub fn admit(gateway: &Gateway, peer: &Peer) -> Result<(), &'static [u8]> {
     Err(text)
 }
 
-/// Returns why a client from `remote` must be refused, as the reply to send and the label for the
+/// Returns why a client must be refused, as the reply to send and the label for the
 /// metric, or `None` to let it in. As in Redis, protected mode looks at the client's address, so
 /// local clients are served on any bound address.
-fn refusal(gateway: &Gateway, remote: IpAddr) -> Option<(&'static [u8], &'static str)> {
+fn refusal(gateway: &Gateway, peer: &Peer) -> Option<(Bytes, &'static str)> {
     if gateway.clients.len() >= gateway.clients_max.load(Ordering::Relaxed) {
-        return Some((TOO_MANY_CLIENTS, "limit"));
+        return Some((TOO_MANY_CLIENTS.into(), "limit"));
     }
     // Until the users have been read, the connection decides this at its first command.
-    (gateway.users.is_loaded() && gateway.is_protected_from(remote)).then(|| (DENIED.as_bytes(), "protected"))
+    let error = gateway.protected_mode_refusal(peer).filter(|_| gateway.users.is_loaded())?;
+    Some((format!("-{error}\r\n").into(), "protected"))
 }
 
 pub fn report(end: End, remote: &str, gateway: &Gateway) {
@@ -198,7 +198,8 @@ mod tests {
             let coordinator = Coordinator::new(MemoryEngine::new());
             let gateway = Gateway::new(Arc::new(config), coordinator, &TABLE, 0);
             gateway.users.assume_none_are_stored();
-            refusal(&gateway, remote.parse().unwrap()).map(|(_, reason)| reason)
+            let remote = std::net::SocketAddr::new(remote.parse().unwrap(), 1).to_string();
+            refusal(&gateway, &Peer { remote, ..Peer::default() }).map(|(_, reason)| reason)
         };
         for local in ["127.0.0.1", "127.8.8.8", "::1", "::ffff:127.0.0.1"] {
             assert_eq!(refused(|_| {}, local), None, "{local}");

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use tercet_monitoring::metrics;
 use tercet_os::net::keep_accepting;
+use tercet_os::owner;
 use tercet_session::clients::Peer;
 use tokio::net::{UnixSocket, UnixStream};
 
@@ -19,6 +20,8 @@ pub struct UnixListener {
     /// It is dropped before the socket, while no other process can take the file for a stale one.
     file: SocketFile,
     socket: tokio::net::UnixListener,
+    /// Whether the operator has limited the file to its owner or group. Protected mode then admits whoever can connect.
+    is_restricted: bool,
 }
 
 /// The file of a bound socket, which is removed on drop unless another file has taken its place.
@@ -43,7 +46,7 @@ impl UnixListener {
         if mode != 0 {
             fs::set_permissions(path, Permissions::from_mode(mode))?;
         }
-        Ok(Self { file, socket: socket.listen(BACKLOG)? })
+        Ok(Self { file, socket: socket.listen(BACKLOG)?, is_restricted: mode != 0 && mode & 0o007 == 0 })
     }
 
     /// Passes new connections to `serve`. Dropping the future closes the listener.
@@ -53,7 +56,8 @@ impl UnixListener {
             let (stream, _) = keep_accepting(|| self.socket.accept()).await;
             accepted.increment(1);
             let peer = Peer::at_unix_socket(&self.file.path, stream.as_raw_fd());
-            serve(stream, peer);
+            let is_other_user = !self.is_restricted && owner::is_other_user_at_unix_socket(&stream);
+            serve(stream, Peer { is_other_user, ..peer });
         }
     }
 }

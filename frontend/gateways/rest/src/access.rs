@@ -19,7 +19,7 @@ use tercet_config::Config;
 use tercet_coordinator::{Loading, OpError};
 use tercet_session::acl::{Account, DEFAULT_USER, Users};
 
-use super::api::{Certified, Forwarded};
+use super::api::{Certified, Forwarded, OtherUser};
 use super::caller::{CLIENT_INFO, Identity};
 use super::observe::Endpoint;
 use super::path;
@@ -66,16 +66,7 @@ impl Access {
         if is_provisional && !is_diagnostic(endpoint) {
             return Err(OpError::Loading(Loading::Users).into());
         }
-        if self.protected_mode
-            && !self.is_loopback(request)
-            && self.users.authenticate(DEFAULT_USER, None).is_some()
-        {
-            return Err(Problem::new(
-                Kind::ProtectedMode,
-                "this server listens on an address that is not loopback and has no password: set a password, \
-                 listen on 127.0.0.1, or turn protected_mode off with TERCET_PROTECTED_MODE=no",
-            ));
-        }
+        self.check_protected_mode(request)?;
         let token = token(endpoint, request);
         // Credentials count before a certificate, as AUTH does. Wrong ones must not fall back to it.
         let has_credentials = token.is_some() || headers.contains_key(header::AUTHORIZATION);
@@ -97,6 +88,23 @@ impl Access {
             ));
         }
         Ok(Identity { account, is_provisional })
+    }
+
+    /// Refuses other machines and other users of this one, for as long as the user `default` needs no password.
+    fn check_protected_mode<B>(&self, request: &Request<B>) -> Result<(), Problem> {
+        let detail = if !self.is_loopback(request) {
+            "this server listens on an address that is not loopback and has no password: set a password, \
+             listen on 127.0.0.1, or turn protected_mode off with TERCET_PROTECTED_MODE=no"
+        } else if request.extensions().get::<OtherUser>().is_some() {
+            "this server has no password, so it admits only the Unix user that runs it, and root: set `password`, \
+             or turn `protected-mode` off"
+        } else {
+            return Ok(());
+        };
+        match self.protected_mode && self.users.authenticate(DEFAULT_USER, None).is_some() {
+            true => Err(Problem::new(Kind::ProtectedMode, detail)),
+            false => Ok(()),
+        }
     }
 
     /// Authenticates a request by its Bearer token or Basic credentials. A token is `user:password`, or else
@@ -343,6 +351,20 @@ mod tests {
         assert_eq!(admit(&access(None, "::ffff:127.0.0.1"), Method::GET, &[]), None);
         let open = Access { protected_mode: false, ..access(None, "0.0.0.0") };
         assert_eq!(admit(&open, Method::GET, &[]), None);
+    }
+
+    #[test]
+    fn another_unix_user_gets_only_the_health_checks_without_a_password() {
+        let admit = |access: &Access, endpoint| {
+            let request = Request::get("/").header("authorization", "Bearer x").extension(OtherUser);
+            access.admit(endpoint, &request.body(()).unwrap()).err().map(|problem| problem.kind)
+        };
+        let (open, locked) = (access(None, "127.0.0.1"), access(Some("x"), "127.0.0.1"));
+        for endpoint in [Endpoint::KvGet, Endpoint::Upstash, Endpoint::Help, Endpoint::AdminStatus] {
+            assert_eq!([&open, &locked].map(|it| admit(it, endpoint)), [Some(Kind::ProtectedMode), None]);
+        }
+        assert_eq!([Endpoint::Healthz, Endpoint::Readyz].map(|endpoint| admit(&open, endpoint)), [None; 2]);
+        assert_eq!(admit(&Access { protected_mode: false, ..open }, Endpoint::KvGet), None);
     }
 
     #[test]

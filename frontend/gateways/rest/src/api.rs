@@ -31,6 +31,11 @@ pub struct Forwarded {
 #[derive(Clone)]
 pub struct Certified(pub tercet_config::CertifiedNames);
 
+/// A request extension for a local client that is not known to be root or the user of the frontend that has its socket.
+/// See [`tercet_os::owner`].
+#[derive(Clone, Copy)]
+pub struct OtherUser;
+
 /// The HTTP API without a listener. Its owner passes it the clients' requests and the shards' subrequests
 /// that this frontend is to serve.
 pub struct Api {

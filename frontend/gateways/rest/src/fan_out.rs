@@ -16,7 +16,7 @@ use tercet_coordinator::OpError;
 use tercet_coordinator::ledger::Holding;
 use tercet_ring::Partitions;
 
-use super::api::{self, Certified, Forwarded};
+use super::api::{self, Certified, Forwarded, OtherUser};
 use super::caller::Caller;
 use super::headers::accepts;
 use super::observe::Endpoint;
@@ -106,6 +106,9 @@ impl ShardedRequest {
         }
         if let Some(certified) = extensions.remove::<Certified>() {
             head.extensions.insert(certified);
+        }
+        if let Some(other_user) = extensions.remove::<OtherUser>() {
+            head.extensions.insert(other_user);
         }
         let whole = Envelope {
             subrequest: Subrequest::default(),

@@ -84,9 +84,9 @@ impl Kind {
                 S::FORBIDDEN,
                 "Protected mode refuses clients",
                 RequestOutcome::Unauthorized,
-                "This server listens on an address that is not loopback, and has no password. Set a password \
-                 (TERCET_PASSWORD or `password` in the configuration file), listen on 127.0.0.1, or, on a \
-                 network that is private beyond doubt, turn `protected_mode` off.",
+                "This server has no password, and either listens on an address that is not loopback, or the client is \
+                 a Unix user other than the server's and root. Set `password` (or TERCET_PASSWORD). If the network \
+                 and the machine are private beyond doubt, you can turn `protected-mode` off instead.",
             ),
             Self::CrossSite => (
                 S::FORBIDDEN,

@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::abandonment::{SharedStream, Watch};
-use super::api::Certified;
+use super::api::{Certified, OtherUser};
 use super::observe::PROTOCOL;
 use super::socket::{ClientSocket, SocketMetrics};
 use super::{ANSWER_MARGIN, BODY_TIMEOUT_FACTOR, probes, unread};
@@ -140,12 +140,16 @@ impl Server {
     async fn connection(&self, certified: Certified, stream: Stream, stale: StaleInput) {
         let open = CLIENTS.share(&[PROTOCOL]);
         open.set(1);
+        let is_other_user = tercet_os::owner::is_other_user(stream.tcp());
         let stream = SharedStream::new(stream);
         let mut watch = Watch::new(&stream, stale, &self.pauses);
         let io = TokioIo::new(ClientSocket::new(stream.clone(), self.sockets.clone()));
         let service = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
             if !certified.0.is_empty() {
                 request.extensions_mut().insert(certified.clone());
+            }
+            if is_other_user {
+                request.extensions_mut().insert(OtherUser);
             }
             unread::answer(request.map(Body::new), |request| (self.handler)(request)).map(Ok::<_, Infallible>)
         });

@@ -22,12 +22,6 @@ use super::routing::commands_of;
 use super::{Session, discovery};
 use crate::acl::{Account, Denial, log};
 
-pub const PROTECTED: &str = "DENIED Redis is running in protected mode because protected mode is enabled and \
-    no password is set for the default user. In this mode connections are only accepted from the loopback \
-    interface. To connect to Tercet from other computers, do one of the following: 1) Set a password, with the \
-    frontend's setting `password` or with 'ACL SETUSER default >PASSWORD' from the loopback interface. \
-    2) Turn the setting `protected-mode` off, but make sure that untrusted networks cannot reach the port.";
-
 const LOADING: Failure = Failure::Op(OpError::Loading(Loading::Users));
 
 /// The state of a connection whose login has yet to be checked against the stored users, because it was opened before
@@ -66,6 +60,10 @@ impl Session {
         name: &[u8],
         password: Bytes,
     ) -> Result<(), CommandError> {
+        // The password may have been removed since the client connected, and then any would do.
+        if let Some(refusal) = gateway.protected_mode_refusal(&self.client.peer) {
+            return Err(CommandError::text(refusal));
+        }
         let Some(account) = gateway.users.authenticate(name, Some(&password)) else {
             if !gateway.users.is_loaded() {
                 return Err(CommandError::text(LOADING.line()));
@@ -86,7 +84,9 @@ impl Session {
         let awaits_certificate = gateway.users.trusts(&self.client.peer.certified_names);
         self.provisional = (awaits_certificate || !gateway.users.is_loaded())
             .then(|| Box::new(Provisional { awaits_certificate, ..Provisional::default() }));
-        self.act_as(gateway.users.default.clone(), !gateway.demands_password());
+        let is_open =
+            !gateway.demands_password() && gateway.protected_mode_refusal(&self.client.peer).is_none();
+        self.act_as(gateway.users.default.clone(), is_open);
         self.unconfirmed_since = (self.authenticated && gateway.freshness.is_shared()).then(Instant::now);
     }
 
@@ -220,9 +220,9 @@ impl Session {
             .get_or_insert_with(|| Box::pin(async move { users.load_for(is_probe).await }));
         let loaded = ready!(loading.as_mut().poll(cx));
         provisional.loading = None;
-        if self.client.peer.ip().is_some_and(|remote| gateway.is_protected_from(remote)) {
+        if let Some(refusal) = gateway.protected_mode_refusal(&self.client.peer) {
             self.close = true;
-            return Poll::Ready(Err(CommandError::text(PROTECTED).into()));
+            return Poll::Ready(Err(CommandError::text(refusal).into()));
         }
         let is_diagnostic = entry.is_some_and(|entry| {
             entry.spec.group == "connection" && !entry.has(Flag::Admin) || entry.is(Property::Diagnostic)

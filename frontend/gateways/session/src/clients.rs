@@ -40,6 +40,9 @@ pub struct Peer {
     pub standby: Option<String>,
     /// The names of users in the client's verified certificate. It is empty without `tls-auth-clients-user`.
     pub certified_names: CertifiedNames,
+    /// Whether the client is local, but not known to be root or the user of the frontend that has its socket. See
+    /// [`tercet_os::owner`].
+    pub is_other_user: bool,
 }
 
 /// The commands that a listener offers. The numbers travel between frontends.

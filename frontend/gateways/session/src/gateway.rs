@@ -1,7 +1,6 @@
 //! The state that all clients of a frontend share.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -17,7 +16,7 @@ use tercet_hub::Hub;
 use tercet_indexes::Indexes;
 use tercet_monitoring::symptom::Symptom;
 
-use super::clients::Clients;
+use super::clients::{Clients, Peer};
 use super::command::table::CommandTable;
 use super::dispatch::Stall;
 use super::failover::Failover;
@@ -34,6 +33,17 @@ use crate::acl::{DEFAULT_USER, Users};
 
 /// The Redis release whose commands and texts are followed, as INFO and HELLO name it.
 pub const REDIS_VERSION: &str = "7.2.4";
+
+const DENIED_TO_OTHER_MACHINES: &str = "DENIED Redis is running in protected mode because protected mode is enabled and \
+    no password is set for the default user. In this mode connections are only accepted from the loopback \
+    interface. To connect to Tercet from other computers, do one of the following: 1) Set a password, with the \
+    frontend's setting `password` or with 'ACL SETUSER default >PASSWORD' from the loopback interface. \
+    2) Turn the setting `protected-mode` off, but make sure that untrusted networks cannot reach the port.";
+const DENIED_TO_OTHER_USERS: &str = "DENIED Redis is running in protected mode because protected mode is enabled and \
+    no password is set for the default user. In this mode connections are only accepted from the Unix user that \
+    runs Tercet, and from root. To connect as another user, do one of the following: 1) Set a password, with the \
+    setting `password` or with 'ACL SETUSER default >PASSWORD' as one of those users. \
+    2) Turn the setting `protected-mode` off, but make sure that all users of this machine may have the data.";
 
 /// How old the cluster's state in INFO may be.
 const STATUS_AGE_MAX: Duration = Duration::from_secs(1);
@@ -177,9 +187,14 @@ impl Gateway {
         self.users.authenticate(DEFAULT_USER, None).is_none()
     }
 
-    /// Whether protected mode refuses a client from this address.
-    pub fn is_protected_from(&self, remote: IpAddr) -> bool {
-        self.config.protected_mode && !remote.to_canonical().is_loopback() && !self.demands_password()
+    /// Returns the error with which protected mode refuses a Redis client, if it does.
+    pub fn protected_mode_refusal(&self, peer: &Peer) -> Option<&'static str> {
+        let refusal = match peer.ip() {
+            Some(remote) if !remote.to_canonical().is_loopback() => DENIED_TO_OTHER_MACHINES,
+            _ if peer.is_other_user => DENIED_TO_OTHER_USERS,
+            _ => return None,
+        };
+        (self.config.protected_mode && !self.demands_password()).then_some(refusal)
     }
 
     /// Begins the shutdown: every connection stops reading commands, finishes those in flight, and

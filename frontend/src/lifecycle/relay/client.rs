@@ -127,7 +127,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             let step = match route {
                 Route::Local(gateways) | Route::Loading(gateways) if !is_unavailable => {
                     if is_new && let Err(refusal) = server::admit(&gateways.resp, &self.peer) {
-                        self.output.buf.extend_from_slice(refusal);
+                        self.output.buf.extend_from_slice(&refusal);
                         break;
                     }
                     match Box::pin(self.run_local(&gateways.resp)).await {

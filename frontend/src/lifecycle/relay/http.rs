@@ -19,7 +19,7 @@ use hyper::body::{Body as _, Frame, SizeHint};
 use prost::Message;
 use tercet_proto::frontends::{HttpHead, HttpHeader, HttpPart};
 use tercet_proto::peer::Peer;
-use tercet_rest::api::{self, Certified, Forwarded};
+use tercet_rest::api::{self, Certified, Forwarded, OtherUser};
 use tercet_rest::subrequest::{Forwarder, Subrequest};
 use tercet_session::failover::HOLD;
 use tonic::{Status, Streaming};
@@ -73,6 +73,9 @@ pub(in crate::lifecycle) async fn serve_forwarded(
         *request.headers_mut() = headers_from_wire(head.headers)?;
         request.extensions_mut().insert(Forwarded { is_listener_loopback: head.is_listener_loopback });
         request.extensions_mut().insert(Certified(names_from_wire(head.certified_names)));
+        if head.is_other_user {
+            request.extensions_mut().insert(OtherUser);
+        }
         Some((request, head.subrequest.map(Subrequest::decode).transpose().ok()?))
     });
     let (request, subrequest) = request.ok_or_else(|| Status::invalid_argument("malformed HTTP request"))?;
@@ -155,8 +158,16 @@ pub(super) fn request_parts(
     let (method, target) = (request.method.to_string(), request.uri.to_string());
     let subrequest = subrequest.map(|subrequest| subrequest.encode_to_vec().into());
     let certified_names = request.extensions.get().and_then(|Certified(names)| names_to_wire(names));
-    let head =
-        HttpHead { method, target, is_listener_loopback, subrequest, certified_names, ..HttpHead::default() };
+    let is_other_user = request.extensions.get::<OtherUser>().is_some();
+    let head = HttpHead {
+        method,
+        target,
+        is_listener_loopback,
+        is_other_user,
+        subrequest,
+        certified_names,
+        ..HttpHead::default()
+    };
     to_parts(head, &request.headers, body).boxed()
 }
 

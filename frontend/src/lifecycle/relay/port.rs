@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, BytesMut};
 use futures_util::{Stream, StreamExt};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
@@ -135,7 +135,7 @@ impl Port {
         if arrival.session.is_none()
             && let Err(refusal) = server::admit(&gateway, &peer)
         {
-            return self.emit(Output { data: Bytes::from_static(refusal), ..Output::default() });
+            return self.emit(Output { data: refusal, ..Output::default() });
         }
         let Some(connection) = Connection::arrive(&mut self, gateway.clone(), peer.clone(), arrival).await
         else {

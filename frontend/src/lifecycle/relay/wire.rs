@@ -19,6 +19,7 @@ pub(super) fn open(peer: &Peer, standby: String, handover: &Handover) -> wire::O
         port: peer.port as u32,
         standby,
         certified_names: names_to_wire(&peer.certified_names),
+        is_other_user: peer.is_other_user,
         session: arrival.session,
         subscriptions: to_wire(arrival.subscriptions),
         verdicts: arrival.verdicts.into_iter().map(|verdict| verdict as u8).collect(),
@@ -39,7 +40,8 @@ pub(super) fn arrival(open: wire::Open) -> Option<(Peer, Arrival)> {
     let port = [Port::Data, Port::Sentinel].into_iter().find(|port| *port as u32 == open.port);
     let (port, standby) = (port.unwrap_or_default(), Some(open.standby));
     let certified_names = names_from_wire(open.certified_names);
-    Some((Peer { remote: open.remote, local: open.local, fd: -1, port, standby, certified_names }, arrival))
+    let wire::Open { remote, local, is_other_user, .. } = open;
+    Some((Peer { remote, local, fd: -1, port, standby, certified_names, is_other_user }, arrival))
 }
 
 pub(super) fn names_to_wire(names: &CertifiedNames) -> Option<wire::CertifiedNames> {

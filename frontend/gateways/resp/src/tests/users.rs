@@ -1,8 +1,10 @@
 //! ACL: logins, and every way in which a command can reach a key or channel.
 
 use tercet_coordinator::OpError;
+use tercet_session::clients::Peer;
 
 use super::support::TestServer;
+use crate::server::admit;
 use crate::testing::TestClient;
 
 /// Creates the user `app` with the ACL `rules`. Returns an administrator's client, and a client that is
@@ -137,6 +139,30 @@ async fn a_stored_password_lifts_protected_mode() {
     stranger().play("PING => -DENIED Redis is running in protected mode …").await;
     server.connect().play("ACL SETUSER default >root => OK").await;
     stranger().play("PING => -NOAUTH … \n AUTH root => OK").await;
+}
+
+#[tokio::test]
+async fn another_unix_user_needs_a_password_even_on_a_connection_that_was_opened_while_there_was_one() {
+    let other = || Peer { remote: "127.0.0.1:5000".into(), is_other_user: true, ..Peer::default() };
+    let server = TestServer::new();
+    let refusal = admit(&server.gateway, &other()).unwrap_err();
+    let refusal = str::from_utf8(&refusal).unwrap();
+    assert!(["-DENIED ", "`password`", "`protected-mode`"].iter().all(|part| refusal.contains(part)));
+    // Until the users are loaded, the first command is refused instead.
+    server.restarted().connect_as(other()).play("PING => -DENIED …").await;
+    assert!(admit(&TestServer::with(|config| config.protected_mode = false).gateway, &other()).is_ok());
+
+    let mut admin = server.connect();
+    admin.play("CONFIG SET requirepass secret => OK").await;
+    assert!(admit(&server.gateway, &other()).is_ok());
+    let (mut knows, mut waits) = (server.connect_as(other()), server.connect_as(other()));
+    knows.play("AUTH secret => OK \n GET k => nil").await;
+    waits.play("GET k => -NOAUTH …").await;
+    admin.play("ACL SETUSER default nopass => OK").await;
+    knows.play("GET k => nil").await;
+    let attempts = "AUTH default x => -DENIED … \n HELLO 2 AUTH default x => -DENIED … \n RESET => RESET";
+    waits.play(attempts).await;
+    waits.play("GET k => -NOAUTH …").await;
 }
 
 #[tokio::test]
