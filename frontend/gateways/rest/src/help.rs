@@ -230,13 +230,13 @@ pub(super) async fn admin_status(caller: Caller) -> Result<Response, Problem> {
     Ok(Json(shown_to(&caller, status)).into_response())
 }
 
-/// Prepares the cluster's status for a caller: judges its health, and leaves out the names of keys and
-/// indexes unless the caller may list all keys.
+/// Prepares the cluster's status for a caller: judges its health, and leaves out the names of keys unless the
+/// caller may list all keys. The state of search indexes also needs FT.INFO.
 pub(super) fn shown_to(caller: &Caller, mut status: ClusterStatus) -> ClusterStatus {
     let may_list = !caller.identity.is_provisional && caller.may("scan", None) && caller.viewer().sees_all();
     status.damaged.names.retain(|_| may_list);
     let mut status = caller.app.gateway.judge(status);
-    status.indexes.retain(|_| may_list);
+    status.indexes.retain(|_| may_list && caller.may("ft.info", None));
     status
 }
 

@@ -1,7 +1,7 @@
 //! Which commands MONITOR shows, and what it hides of them.
 
 use bytes::Bytes;
-use tercet_commands::{Flag, Property, Reply, parse_i64};
+use tercet_commands::{Flag, Property, parse_i64};
 use tercet_common::Database;
 use tercet_messaging::inbox::Viewer;
 
@@ -35,10 +35,10 @@ pub(super) fn show(gateway: &Gateway, session: &Session, entry: &Entry, words: &
 
 /// Returns the words of another client's command as `viewer` is shown them. Any argument may name a key, so a user who
 /// may not read all keys gets only the command's name.
-pub(crate) fn shown_to(viewer: &Viewer, words: &[Bytes]) -> Reply {
+pub(crate) fn shown_to(viewer: &Viewer, words: &[Bytes]) -> Vec<Bytes> {
     match words {
-        [name, _, ..] if !viewer.sees_all() => Reply::array([name.clone(), REDACTED].map(Reply::Bulk)),
-        _ => Reply::array(words.iter().cloned().map(Reply::Bulk)),
+        [name, _, ..] if !viewer.sees_all() => vec![name.clone(), REDACTED],
+        _ => words.to_vec(),
     }
 }
 

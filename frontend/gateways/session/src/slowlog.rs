@@ -8,8 +8,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tercet_common::UnixMillis;
+use tercet_messaging::inbox::Viewer;
 
-use super::monitor::redacted;
+use super::monitor::{redacted, shown_to};
 use super::multi::{Queue, Queued};
 
 /// The maximum number of words that a slow log entry keeps. [`ARG_BYTES_MAX`] limits the length of
@@ -145,9 +146,13 @@ impl Slowlog {
         entries.truncate(usize::try_from(self.len_max()).unwrap_or(0));
     }
 
-    /// The newest entries, newest first.
-    pub fn newest(&self, count: usize) -> Vec<Entry> {
-        self.entries.lock().1.iter().take(count).cloned().collect()
+    /// Returns the newest entries, newest first, without the arguments that `viewer` may not see.
+    pub fn newest(&self, count: usize, viewer: &Viewer) -> Vec<Entry> {
+        let mut newest = Vec::from_iter(self.entries.lock().1.iter().take(count).cloned());
+        for entry in &mut newest {
+            entry.words = shown_to(viewer, &entry.words);
+        }
+        newest
     }
 
     pub fn len(&self) -> usize {
@@ -175,7 +180,7 @@ mod tests {
         for _ in 0..3 {
             log.push(Duration::from_millis(20), &Words::of(&words), String::new(), String::new());
         }
-        let newest = log.newest(10);
+        let newest = log.newest(10, &Viewer::default());
         assert_eq!(newest.iter().map(|e| e.id).collect::<Vec<_>>(), [2, 1]);
         assert_eq!(newest[0].words.len(), 32);
         assert_eq!(newest[0].words[31], "... (9 more arguments)");

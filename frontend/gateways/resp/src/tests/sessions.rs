@@ -239,7 +239,8 @@ async fn the_slow_log_has_the_commands_of_a_transaction_and_no_time_spent_blocke
     log.set_slower_than_us(0);
     client.play("MULTI => OK \n ECHO a => QUEUED \n ACL SETUSER u >pw => QUEUED \n EXEC => [a OK]").await;
     client.play("CONFIG SET timeout 0 masterauth pw => -ERR … \n BLPOP q 0.01 => nil").await;
-    let lines: Vec<_> = log.newest(9).iter().rev().map(|entry| entry.words.join(&b' ')).collect();
+    let lines: Vec<_> =
+        log.newest(9, &Default::default()).iter().rev().map(|entry| entry.words.join(&b' ')).collect();
     let expected = [
         "MULTI",
         "ECHO a",
@@ -248,7 +249,7 @@ async fn the_slow_log_has_the_commands_of_a_transaction_and_no_time_spent_blocke
         "BLPOP q 0.01",
     ];
     assert_eq!(lines, expected.map(str::as_bytes));
-    assert!(log.newest(1)[0].took.is_zero());
+    assert!(log.newest(1, &Default::default())[0].took.is_zero());
 }
 
 #[tokio::test]

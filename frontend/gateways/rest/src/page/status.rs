@@ -8,7 +8,6 @@ use tercet_common::{Key, UnixMillis, WorkerId};
 use tercet_coordinator::health::{Condition, Severity};
 use tercet_coordinator::overview::{FailureCost, latency, worker_state};
 use tercet_coordinator::status::{Breaker, ClusterStatus, Health, WorkerStatus};
-use tercet_session::slowlog::Slowlog;
 
 use super::{
     Html, data, duration, frontends, grouped, html, jobs, lookup, paragraph, preview, prose, ring, shards,
@@ -53,7 +52,7 @@ pub(crate) async fn serve(caller: &Caller, target: &Uri) -> Result<Response, Pro
     // Jobs come and go, which would move the forms if they stood below.
     status.iter().for_each(|status| jobs::render(&mut out, status));
     if caller.may("slowlog|get", None) {
-        slow_commands(&mut out, &app.gateway.slowlog);
+        slow_commands(&mut out, caller);
     }
     if let Some(status) = &status {
         html!(
@@ -244,9 +243,9 @@ fn workers(out: &mut Html, status: &ClusterStatus) {
     html!(out, "</table></section>");
 }
 
-fn slow_commands(out: &mut Html, slowlog: &Slowlog) {
+fn slow_commands(out: &mut Html, caller: &Caller) {
     html!(out, "<section id='slow' class='card'><h2>Slow commands</h2>");
-    let entries = slowlog.newest(SLOW_COMMANDS_SHOWN);
+    let entries = caller.app.gateway.slowlog.newest(SLOW_COMMANDS_SHOWN, &caller.viewer());
     if entries.is_empty() {
         return html!(out, "<p>The slow log is empty.</p></section>");
     }

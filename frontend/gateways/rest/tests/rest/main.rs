@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 mod access;
+mod disclosure;
 mod harness;
 mod idempotency;
 mod json;

@@ -254,7 +254,7 @@ fn stats(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandEr
             let millis = i64::try_from(run.started_at.elapsed().as_millis()).unwrap_or(i64::MAX);
             Reply::fields([
                 ("name", Reply::bulk_or_null(run.words.get(1).cloned())),
-                ("command", shown_to(&viewer, &run.words)),
+                ("command", Reply::array(shown_to(&viewer, &run.words).into_iter().map(Reply::Bulk))),
                 ("duration_ms", Reply::Integer(millis)),
             ])
         });

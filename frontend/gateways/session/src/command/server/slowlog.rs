@@ -3,13 +3,11 @@
 use tercet_commands::{
     Args, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Syntax, Tips, wrong_subcommand_arity,
 };
-use tercet_messaging::inbox::Viewer;
 use tercet_runner::Pending;
 
 use super::ROW;
 use crate::command::help::HELP;
 use crate::command::{Handler, SessionContext, Spec};
-use crate::monitor::shown_to;
 use crate::slowlog::Entry;
 
 const FLAGS: &[Flag] = &[Flag::Admin, Flag::Loading, Flag::Stale];
@@ -85,17 +83,16 @@ fn get(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Comm
         }
         _ => return Err(wrong_subcommand_arity("SLOWLOG", "GET")),
     };
-    let entries = context.gateway.slowlog.newest(count);
-    let viewer = context.session.viewer();
-    Ok(Pending::Ready(Reply::array(entries.into_iter().map(|entry| describe(entry, &viewer)))))
+    let entries = context.gateway.slowlog.newest(count, &context.session.viewer());
+    Ok(Pending::Ready(Reply::array(entries.into_iter().map(describe))))
 }
 
-fn describe(entry: Entry, viewer: &Viewer) -> Reply {
+fn describe(entry: Entry) -> Reply {
     Reply::Array(vec![
         Reply::Integer(entry.id),
         Reply::Integer(entry.at.0 / 1000),
         Reply::Integer(i64::try_from(entry.took.as_micros()).unwrap_or(i64::MAX)),
-        shown_to(viewer, &entry.words),
+        Reply::array(entry.words.into_iter().map(Reply::Bulk)),
         Reply::bulk(entry.client),
         Reply::bulk(entry.client_name),
     ])
