@@ -39,6 +39,8 @@ pub struct Exchange {
     /// Whether the last reply came from running the command, and was not a refusal. The text cannot
     /// tell, since a script's reply can look like a refusal.
     pub has_run: bool,
+    /// Whether the last command was refused with LOADING, because this frontend cannot serve it at present.
+    pub was_unserved: bool,
     /// The progress of a blocked command that has ended because its keys are moving, so that it can
     /// go on elsewhere.
     pub interrupted: Option<Interrupted>,
@@ -66,6 +68,7 @@ impl Exchange {
             unstarted: VecDeque::new(),
             id: None,
             has_run: false,
+            was_unserved: false,
             interrupted: None,
             withheld: 0,
             timer: None,
@@ -111,6 +114,7 @@ impl Exchange {
     /// The reply to the oldest command; `None` if the session has ended without it.
     pub async fn reply(&mut self) -> Option<Reply> {
         self.has_run = false;
+        self.was_unserved = false;
         tokio::task::consume_budget().await;
         poll_fn(|cx| self.poll_reply(cx)).await
     }
@@ -169,6 +173,7 @@ impl Exchange {
                 self.dispatcher.session.blocked.take().map(|blocked| blocked.interrupt(Instant::now()));
         }
         self.has_run = call.disposition == Disposition::Ran && !matches!(answer, Err(Failure::Op(_)));
+        self.was_unserved = matches!(answer, Err(Failure::Op(OpError::Loading(_))));
         self.dispatcher.finish(&call, &answer);
         self.dispatcher.replied(answer.as_ref().map_or(0, reply_bytes));
         Poll::Ready(Some(match answer {

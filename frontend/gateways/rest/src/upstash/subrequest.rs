@@ -5,7 +5,6 @@ use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
 use prost::Message;
-use tercet_commands::Reply;
 use tercet_common::Database;
 use tercet_coordinator::OpError;
 use tercet_coordinator::receipts::encode_reply;
@@ -78,8 +77,8 @@ pub(crate) async fn run(caller: Caller, body: Body) -> Result<Response, Problem>
     // A command without keys holds no shard, so the shards may be merged while it waits.
     let is_left_behind = caller.guard().is_none()
         && caller.app.gateway.failover.is_leaving()
-        && !channel.exchange.has_run
-        && matches!(&replies[..], [Reply::Error(line)] if line.starts_with("LOADING "));
+        && replies.len() == 1
+        && channel.exchange.was_unserved;
     if replies.is_empty() || is_left_behind {
         return Err(OpError::MOVING.into());
     }
