@@ -341,7 +341,7 @@ impl<S: Transport> Connection<S> {
 
     fn finish(&mut self, call: &Call, mut answer: Result<Reply, Failure>) {
         if let Some(relay) = &mut self.moving.relay {
-            relay.ledger.answered();
+            relay.progress.answered();
         }
         let mut bytes = answer.as_ref().map_or(0, reply_bytes);
         let mut memory = (bytes > SLICE_BYTES).then(|| self.ledger().holding(Kind::Replies));
@@ -614,7 +614,7 @@ impl<S: Transport> Connection<S> {
                 self.intake.read(n);
                 self.dispatcher.gateway.stats.count_read(n);
                 if let Some(relay) = &mut self.moving.relay {
-                    relay.ledger.read(n);
+                    relay.progress.read(n);
                 }
                 true
             }

@@ -39,7 +39,7 @@ enum Tags {
 
 /// The result of checking conditions against the stored version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum Precondition {
     Proceed,
     /// `If-Match` does not match the stored version, or there is no stored version.
     Changed,
@@ -72,24 +72,24 @@ impl Conditions {
         self.if_match.is_none() && self.if_none_match.is_none()
     }
 
-    pub(super) fn judge(&self, current: Option<Ballot>) -> Verdict {
+    pub(super) fn judge(&self, current: Option<Ballot>) -> Precondition {
         self.judge_tags(current.map(|ballot| ballot.to_string()).as_slice())
     }
 
     /// Checks the conditions against `current`, the unquoted entity tags that stand for the stored value. The
     /// list is empty if there is no value.
-    pub(super) fn judge_tags(&self, current: &[String]) -> Verdict {
+    pub(super) fn judge_tags(&self, current: &[String]) -> Precondition {
         let named = |tags: &Tags| match tags {
             Tags::Any => !current.is_empty(),
             Tags::Listed(tags) => current.iter().any(|tag| tags.contains(tag)),
         };
         if self.if_match.as_ref().is_some_and(|tags| !named(tags)) {
-            return Verdict::Changed;
+            return Precondition::Changed;
         }
         if self.if_none_match.as_ref().is_some_and(named) {
-            return Verdict::Same;
+            return Precondition::Same;
         }
-        Verdict::Proceed
+        Precondition::Proceed
     }
 }
 
@@ -156,37 +156,37 @@ mod tests {
 
     #[test]
     fn if_match_requires_the_named_version() {
-        for (value, verdict) in [
-            ("\"1.2.ab.7\"", Verdict::Proceed),
-            ("\"x\" , \"1.2.ab.7\"", Verdict::Proceed),
-            ("*", Verdict::Proceed),
-            ("\"1.2.ab.8\"", Verdict::Changed),
-            ("W/\"1.2.ab.7\"", Verdict::Proceed),
+        for (value, precondition) in [
+            ("\"1.2.ab.7\"", Precondition::Proceed),
+            ("\"x\" , \"1.2.ab.7\"", Precondition::Proceed),
+            ("*", Precondition::Proceed),
+            ("\"1.2.ab.8\"", Precondition::Changed),
+            ("W/\"1.2.ab.7\"", Precondition::Proceed),
         ] {
             let conditions = conditions(&[(header::IF_MATCH, value)]).unwrap();
-            assert_eq!(conditions.judge(Some(ballot(7))), verdict, "{value}");
-            assert_eq!(conditions.judge(None), Verdict::Changed, "{value}");
+            assert_eq!(conditions.judge(Some(ballot(7))), precondition, "{value}");
+            assert_eq!(conditions.judge(None), Precondition::Changed, "{value}");
         }
     }
 
     #[test]
     fn if_none_match_requires_another_version() {
-        for (value, verdict) in [
-            ("\"1.2.ab.7\"", Verdict::Same),
-            ("W/\"1.2.ab.7\"", Verdict::Same),
-            ("*", Verdict::Same),
-            ("\"1.2.ab.8\"", Verdict::Proceed),
+        for (value, precondition) in [
+            ("\"1.2.ab.7\"", Precondition::Same),
+            ("W/\"1.2.ab.7\"", Precondition::Same),
+            ("*", Precondition::Same),
+            ("\"1.2.ab.8\"", Precondition::Proceed),
         ] {
             let conditions = conditions(&[(header::IF_NONE_MATCH, value)]).unwrap();
-            assert_eq!(conditions.judge(Some(ballot(7))), verdict, "{value}");
-            assert_eq!(conditions.judge(None), Verdict::Proceed, "{value}");
+            assert_eq!(conditions.judge(Some(ballot(7))), precondition, "{value}");
+            assert_eq!(conditions.judge(None), Precondition::Proceed, "{value}");
         }
     }
 
     #[test]
     fn repeated_condition_headers_form_one_list() {
         let two = conditions(&[(header::IF_MATCH, "\"a\""), (header::IF_MATCH, "\"1.2.ab.7\"")]).unwrap();
-        assert_eq!(two.judge(Some(ballot(7))), Verdict::Proceed);
+        assert_eq!(two.judge(Some(ballot(7))), Precondition::Proceed);
     }
 
     #[test]

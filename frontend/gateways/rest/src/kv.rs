@@ -11,7 +11,7 @@ use tercet_coordinator::{Change, OpError, Written};
 use super::body::Pieces;
 use super::caller::Caller;
 use super::collection;
-use super::condition::{Conditions, Verdict, describe};
+use super::condition::{Conditions, Precondition, describe};
 use super::headers::describe_expiry;
 use super::path::{KV, Selection, WriteQuery};
 use super::problem::Problem;
@@ -39,11 +39,11 @@ pub(super) async fn write(caller: Caller, request: Request) -> Result<Response, 
     app.coordinator.hub().accessed(&key);
     let written = permit.coordinator.write(key, blind, move |current, now| {
         match conditions.judge(current.map(|row| row.ballot)) {
-            Verdict::Proceed => {
+            Precondition::Proceed => {
                 let expires_at = ttl.map(|seconds| UnixMillis(now.0.saturating_add(seconds * 1_000)));
                 (Change::Write(Content::string(value.clone(), expires_at)), true)
             }
-            Verdict::Changed | Verdict::Same => (Change::Keep, false),
+            Precondition::Changed | Precondition::Same => (Change::Keep, false),
         }
     });
     match app.with_answer_timeout(permit.write(written), OpError::Uncertain).await? {
@@ -71,9 +71,9 @@ pub(super) async fn read(caller: Caller, target: Uri, headers: HeaderMap) -> Res
     let row = found.row;
     caller.permit_value(&row.key, row.content.data_type())?;
     let mut response = match conditions.judge(Some(row.ballot)) {
-        Verdict::Changed => return Err(Problem::precondition_failed()),
-        Verdict::Same => StatusCode::NOT_MODIFIED.into_response(),
-        Verdict::Proceed => {
+        Precondition::Changed => return Err(Problem::precondition_failed()),
+        Precondition::Same => StatusCode::NOT_MODIFIED.into_response(),
+        Precondition::Proceed => {
             let value = collection::fetch_shown(row.clone(), now, &app.coordinator).await?;
             let held = app.hold_answer(value.len())?;
             let source = format!(" (Source: {})", found.source);
@@ -101,9 +101,9 @@ pub(super) async fn delete(caller: Caller, target: Uri, headers: HeaderMap) -> R
     let conditions = Conditions::of(&headers)?;
     let written = caller.coordinator().update_outline(key, move |current, _| {
         match (conditions.judge(current.map(|row| row.ballot)), current) {
-            (Verdict::Proceed, Some(_)) => (Change::Write(Content::Tombstone), Ok(())),
+            (Precondition::Proceed, Some(_)) => (Change::Write(Content::Tombstone), Ok(())),
             (_, None) => (Change::Keep, Err(Problem::key_not_found())),
-            (Verdict::Changed | Verdict::Same, Some(_)) => {
+            (Precondition::Changed | Precondition::Same, Some(_)) => {
                 (Change::Keep, Err(Problem::precondition_failed()))
             }
         }

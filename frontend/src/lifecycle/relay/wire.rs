@@ -3,7 +3,7 @@
 use tercet_common::UnixMillis;
 use tercet_coordinator::receipts::{Origin, ReceiptLog};
 use tercet_proto::frontends as wire;
-use tercet_resp::handover::{Arrival, Handover, ResumePoint, Subscriptions, Verdict};
+use tercet_resp::handover::{Arrival, Exposure, Handover, ResumePoint, Subscriptions};
 use tercet_session::clients::{Peer, Port};
 use tercet_tls::CertifiedNames;
 
@@ -22,7 +22,7 @@ pub(super) fn open(peer: &Peer, standby: String, handover: &Handover) -> wire::O
         is_other_user: peer.is_other_user,
         session: arrival.session,
         subscriptions: to_wire(arrival.subscriptions),
-        verdicts: arrival.verdicts.into_iter().map(|verdict| verdict as u8).collect(),
+        exposures: arrival.exposures.into_iter().map(|exposure| exposure as u8).collect(),
     }
 }
 
@@ -35,7 +35,7 @@ pub(super) fn arrival(open: wire::Open) -> Option<(Peer, Arrival)> {
         ends: open.ends.into_iter().map(|end| end as usize).collect(),
         session: open.session,
         subscriptions: from_wire(open.subscriptions),
-        verdicts: open.verdicts.into_iter().map(Verdict::from_byte).collect(),
+        exposures: open.exposures.into_iter().map(Exposure::from_byte).collect(),
     };
     let port = [Port::Data, Port::Sentinel].into_iter().find(|port| *port as u32 == open.port);
     let (port, standby) = (port.unwrap_or_default(), Some(open.standby));

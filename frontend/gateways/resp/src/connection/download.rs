@@ -54,7 +54,7 @@ impl<S: Transport> Connection<S> {
             self.dispatcher.session.hear_follower(&words);
         }
         self.intake.release();
-        let relayed = self.moving.relay.as_ref().map_or(0, |relay| relay.ledger.unscanned());
+        let relayed = self.moving.relay.as_ref().map_or(0, |relay| relay.progress.unscanned());
         if self.input_state != Input::Open || relayed > RELAYED_BYTES_MAX {
             self.end_download();
         }

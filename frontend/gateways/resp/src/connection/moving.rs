@@ -20,7 +20,7 @@ use tercet_session::pipeline::{Call, Disposition};
 use tercet_session::{ReplyMode, Session};
 
 use super::{Connection, End, Input};
-use crate::handover::{self, Arrival, Handover, Ledger, Relayed, ResumePoint, SavedSession, Verdict};
+use crate::handover::{self, Arrival, Exposure, Handover, Progress, Relayed, ResumePoint, SavedSession};
 use crate::output::Output;
 use crate::scanner::write_command;
 use crate::socket::Transport;
@@ -34,10 +34,10 @@ pub(super) struct Moving<S> {
     /// Whether the connection can be handed over to another gateway. It is true if [`Connection::arrive`] has
     /// created the connection. Any other connection ends at the gateway where it began.
     is_movable: bool,
-    verdicts: VecDeque<(Verdict, Option<CommandOutcome>)>,
-    /// The verdict on the command that was scanned last, with its outcome according to the
+    exposures: VecDeque<(Exposure, Option<CommandOutcome>)>,
+    /// The exposure of the command that was scanned last, with its outcome according to the
     /// receipts. It is `None` if no other frontend has seen that command.
-    verdict: Option<(Verdict, Option<CommandOutcome>)>,
+    exposure: Option<(Exposure, Option<CommandOutcome>)>,
     /// The words of a command that was started here and failed without effect. The command runs
     /// again at the next gateway.
     taken_back: Option<Vec<Bytes>>,
@@ -50,19 +50,19 @@ pub(super) struct Moving<S> {
 
 impl<S> Hooks for Moving<S> {
     fn replay(&self, session: &Session, entry: &Entry) -> Option<Replay> {
-        let (verdict, outcome) = self.verdict.as_ref()?;
-        Some(match verdict.reply(outcome.as_ref(), session, entry) {
+        let (exposure, outcome) = self.exposure.as_ref()?;
+        Some(match exposure.reply(outcome.as_ref(), session, entry) {
             Some(reply) => Replay::Answer(reply),
             None => Replay::Repeat {
                 is_passed: matches!(outcome, Some(CommandOutcome::Passed)),
-                if_not_queued: Verdict::uncertain(),
+                if_not_queued: Exposure::uncertain(),
             },
         })
     }
 
     fn id(&self, session: &Session, entry: &Entry) -> Option<CommandId> {
         let relay = self.relay.as_ref()?;
-        handover::command_id(&relay.receipts, relay.ledger.scanned, session, entry)
+        handover::command_id(&relay.receipts, relay.progress.scanned, session, entry)
     }
 
     fn is_connection(&self) -> bool {
@@ -79,13 +79,13 @@ impl<S> Hooks for Moving<S> {
 
     fn before_run(&mut self, session: &Session, entry: &Entry, words: &[Bytes]) {
         if let Some(relay) = &mut self.relay {
-            relay.ledger.runs(session, entry, words);
+            relay.progress.runs(session, entry, words);
         }
     }
 
     fn rejected(&mut self) {
         if let Some(relay) = &mut self.relay {
-            relay.ledger.session_changed();
+            relay.progress.session_changed();
         }
     }
 }
@@ -109,7 +109,7 @@ async fn fence(receipts: &Arc<ReceiptLog>, gateway: &Gateway) -> Option<Reply> {
 }
 
 pub(super) struct Relay<S> {
-    pub(super) ledger: Ledger,
+    pub(super) progress: Progress,
     receipts: Arc<ReceiptLog>,
     send: fn(&mut S, Option<ResumePoint>),
 }
@@ -128,7 +128,8 @@ impl<S: Transport> Connection<S> {
                 this
             }
         };
-        let mut verdicts: VecDeque<_> = arrival.verdicts.into_iter().map(|verdict| (verdict, None)).collect();
+        let mut exposures: VecDeque<_> =
+            arrival.exposures.into_iter().map(|exposure| (exposure, None)).collect();
         if !arrival.ends.is_empty() {
             let fenced = tokio::select! {
                 biased;
@@ -136,11 +137,11 @@ impl<S: Transport> Connection<S> {
                 () = gateway.stall.outlasts() => None,
             };
             let outcomes = fenced.and_then(|fenced| arrival.receipts.command_outcomes(fenced, &arrival.ends));
-            for ((_, slot), outcome) in verdicts.iter_mut().rev().zip(outcomes.into_iter().flatten().rev()) {
+            for ((_, slot), outcome) in exposures.iter_mut().rev().zip(outcomes.into_iter().flatten().rev()) {
                 *slot = Some(outcome);
             }
         }
-        this.moving = Moving { is_movable: true, verdicts, ..Moving::default() };
+        this.moving = Moving { is_movable: true, exposures, ..Moving::default() };
         Some(this)
     }
 
@@ -148,7 +149,7 @@ impl<S: Transport> Connection<S> {
     /// `handover` and the unsent `output`. After [`End::Moved`], both arguments hold the state with
     /// which the next gateway has to begin.
     pub fn run_local(mut self, handover: &mut Handover, output: &mut Output) -> impl Future<Output = End> {
-        self.moving.arrived_with = (!self.moving.verdicts.is_empty()).then(|| Box::new(handover.clone()));
+        self.moving.arrived_with = (!self.moving.exposures.is_empty()).then(|| Box::new(handover.clone()));
         self.dispatcher.routing.sent_since.take_if(|_| handover.has_unanswered_input());
         self.unstarted_bytes = handover.unanswered_bytes();
         self.input = std::mem::take(handover).input;
@@ -171,11 +172,14 @@ impl<S: Transport> Connection<S> {
     where
         S: Relayed,
     {
-        self.moving.relay =
-            Some(Box::new(Relay { ledger: Ledger::new(&self.dispatcher.session), receipts, send: S::send }));
+        self.moving.relay = Some(Box::new(Relay {
+            progress: Progress::new(&self.dispatcher.session),
+            receipts,
+            send: S::send,
+        }));
         let end = std::future::poll_fn(|cx| self.poll(cx)).await;
         let output = self.output.buf.split().freeze();
-        let resume_point = self.moving.relay.as_mut().and_then(|relay| relay.ledger.wrote(output.len()));
+        let resume_point = self.moving.relay.as_mut().and_then(|relay| relay.progress.wrote(output.len()));
         (end, output, resume_point)
     }
 
@@ -192,11 +196,11 @@ impl<S: Transport> Connection<S> {
             front_since: Some(Instant::now()),
             ..Handover::default()
         };
-        let Moving { taken_back, verdicts, verdict, arrived_with, .. } = &self.moving;
+        let Moving { taken_back, exposures, exposure, arrived_with, .. } = &self.moving;
         let scanned = taken_back.iter().chain(self.held.as_ref().map(|held| &held.words));
-        let has_doubt = !verdicts.is_empty() || self.held.is_some() && verdict.is_some();
+        let has_doubt = !exposures.is_empty() || self.held.is_some() && exposure.is_some();
         match arrived_with.as_ref().filter(|_| has_doubt) {
-            Some(earlier) => next.carry_over_doubtful(earlier, scanned.count(), verdicts.len()),
+            Some(earlier) => next.carry_over_doubtful(earlier, scanned.count(), exposures.len()),
             None => scanned.for_each(|words| write_command(words, &mut next.input)),
         }
         self.scanner.write_unfinished(&mut next.input);
@@ -218,8 +222,8 @@ impl<S: Transport> Connection<S> {
         }
         let polled = self.stream.poll_may_start(cx, self.unstarted_bytes);
         if let Poll::Ready(Err(_)) = polled {
-            let is_doubtful = self.moving.verdict.is_some() || !self.moving.verdicts.is_empty();
-            let error = if is_doubtful { Verdict::uncertain() } else { CommandError::text(GIVEN_UP) };
+            let is_doubtful = self.moving.exposure.is_some() || !self.moving.exposures.is_empty();
+            let error = if is_doubtful { Exposure::uncertain() } else { CommandError::text(GIVEN_UP) };
             self.refuse_input(error, Input::Closed);
         }
         polled == Poll::Ready(Ok(()))
@@ -264,7 +268,7 @@ impl<S: Transport> Connection<S> {
         let blocked = self.dispatcher.session.blocked.take_if(|_| call.disposition == Disposition::Waited);
         if let Some(relay) = self.moving.relay.as_mut().filter(|_| blocked.is_some()) {
             // The saved session gains an interrupted wait, or may lose one.
-            relay.ledger.session_changed();
+            relay.progress.session_changed();
         }
         if !answer.as_ref().is_err_and(Failure::is_unserved) {
             return false;
@@ -289,16 +293,16 @@ impl<S: Transport> Connection<S> {
         true
     }
 
-    /// Records that a command has been scanned, and takes its verdict. Returns its words for
+    /// Records that a command has been scanned, and takes its exposure. Returns its words for
     /// execution, or `None` if an earlier frontend had answered QUEUED and it only had to be queued
     /// again.
     pub(super) fn scanned(&mut self, words: Vec<Bytes>) -> Option<Vec<Bytes>> {
         if let Some(relay) = &mut self.moving.relay {
-            relay.ledger.scanned(self.input.len());
+            relay.progress.scanned(self.input.len());
         }
-        self.moving.verdict = self.moving.verdicts.pop_front();
-        self.moving.arrived_with.take_if(|_| self.moving.verdict.is_none());
-        if !matches!(self.moving.verdict, Some((Verdict::Queued, _))) {
+        self.moving.exposure = self.moving.exposures.pop_front();
+        self.moving.arrived_with.take_if(|_| self.moving.exposure.is_none());
+        if !matches!(self.moving.exposure, Some((Exposure::Queued, _))) {
             return Some(words);
         }
         let entry = self.dispatcher.gateway.table.resolve(&words).ok();
@@ -309,7 +313,7 @@ impl<S: Transport> Connection<S> {
             _ => {}
         }
         if let Some(relay) = &mut self.moving.relay {
-            relay.ledger.answered();
+            relay.progress.answered();
         }
         None
     }
@@ -317,7 +321,7 @@ impl<S: Transport> Connection<S> {
     /// Notes that the command which was scanned last has entered the pipeline.
     pub(super) fn started(&mut self) {
         if let Some(relay) = &mut self.moving.relay {
-            relay.ledger.started(&self.dispatcher.session);
+            relay.progress.started(&self.dispatcher.session);
         }
     }
 
@@ -325,33 +329,33 @@ impl<S: Transport> Connection<S> {
     /// were added to the output. `has_pushed_all` says that no push is left that could be the
     /// answer to a command.
     pub(super) fn mark_resume_point(&mut self, has_pushed_all: bool) {
-        let Some(Relay { ledger, .. }) = self.moving.relay.as_deref_mut() else { return };
+        let Some(Relay { progress, .. }) = self.moving.relay.as_deref_mut() else { return };
         if self.input_state != Input::Open || self.dispatcher.session.download.is_some() {
             return;
         }
         if self.input.is_empty() && self.scanner.is_between_commands() {
-            ledger.scanned_all();
+            progress.scanned_all();
         }
-        ledger.follow_login(&self.dispatcher.session, &self.dispatcher.gateway);
-        if ledger.is_dirty() && has_pushed_all && self.dispatcher.pipeline.is_empty() {
-            ledger.save(&self.dispatcher.session, &self.dispatcher.gateway);
+        progress.follow_login(&self.dispatcher.session, &self.dispatcher.gateway);
+        if progress.is_dirty() && has_pushed_all && self.dispatcher.pipeline.is_empty() {
+            progress.save(&self.dispatcher.session, &self.dispatcher.gateway);
         }
         if let Some(blocked) = &self.dispatcher.session.blocked {
-            ledger.follow_wait(blocked);
+            progress.follow_wait(blocked);
         }
         // The saved session still holds for the replies before that of the command which changes it.
-        if !ledger.is_dirty() || !self.dispatcher.pipeline.is_empty() {
-            ledger.mark(self.output.len());
+        if !progress.is_dirty() || !self.dispatcher.pipeline.is_empty() {
+            progress.mark(self.output.len());
         }
     }
 
     pub(super) fn awaits_resume_point(&self) -> bool {
-        self.moving.relay.as_ref().is_some_and(|relay| relay.ledger.is_dirty())
+        self.moving.relay.as_ref().is_some_and(|relay| relay.progress.is_dirty())
     }
 
     pub(super) fn relay_written(&mut self, bytes: usize) {
         if let Some(relay) = &mut self.moving.relay {
-            (relay.send)(&mut self.stream, relay.ledger.wrote(bytes));
+            (relay.send)(&mut self.stream, relay.progress.wrote(bytes));
         }
     }
 }

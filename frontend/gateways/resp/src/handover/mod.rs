@@ -5,9 +5,9 @@
 //! and updates it with the [`ResumePoint`]s that come with the replies, so it needs nothing from an active
 //! frontend that has crashed.
 
-mod ledger;
+mod exposure;
+mod progress;
 mod saved;
-mod verdict;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use tercet_common::UnixMillis;
 use tercet_coordinator::receipts::{Origin, ReceiptLog};
 use tercet_session::command::table::TABLE;
 
-pub(super) use self::ledger::Ledger;
+pub use self::exposure::Exposure;
+pub(super) use self::exposure::command_id;
+pub(super) use self::progress::Progress;
 pub(super) use self::saved::{SavedSession, subscriptions};
-pub use self::verdict::Verdict;
-pub(super) use self::verdict::command_id;
 
 /// A client's subscriptions: maps each channel name or pattern to a bit mask, with one bit for
 /// every [`tercet_messaging::channels::Kind`] that it is subscribed as.
@@ -75,12 +75,12 @@ pub struct ResumePoint {
 pub struct Arrival {
     pub session: Option<Bytes>,
     pub subscriptions: Subscriptions,
-    /// One verdict for each command at the start of the input that another frontend has seen. The
+    /// One exposure for each command at the start of the input that another frontend has seen. The
     /// commands after those run normally.
-    pub verdicts: Vec<Verdict>,
+    pub exposures: Vec<Exposure>,
     pub receipts: Arc<ReceiptLog>,
     /// The input offsets at which commands end, for those commands whose outcome can be looked up in the
-    /// receipts. They belong to the last entries of `verdicts`, in the same order.
+    /// receipts. They belong to the last entries of `exposures`, in the same order.
     pub ends: Vec<usize>,
 }
 
@@ -142,7 +142,7 @@ impl Handover {
     /// which the caller appends. All keep their positions in the connection's input, so that the next gateway
     /// finds their receipts.
     pub(crate) fn carry_over_doubtful(&mut self, earlier: &Self, scanned: usize, unscanned: usize) {
-        let ends: Vec<_> = verdict::commands(earlier.seen()).map(|(_, end)| end).collect();
+        let ends: Vec<_> = exposure::commands(earlier.seen()).map(|(_, end)| end).collect();
         let start_of_last = |count| ends.iter().rev().nth(count).copied().unwrap_or(0);
         let (start, base) = (start_of_last(unscanned + scanned), self.input.len());
         self.input.extend_from_slice(&earlier.input[start..start_of_last(unscanned)]);
@@ -169,7 +169,7 @@ impl Handover {
 
     /// Returns since when the client has awaited a write, or `None` if it awaits none, or is blocked anyway.
     pub fn awaits_write_since(&self) -> Option<Instant> {
-        let commands = verdict::commands(&self.input[self.queued.min(self.input.len())..]);
+        let commands = exposure::commands(&self.input[self.queued.min(self.input.len())..]);
         let mut entries = commands.filter_map(|(words, _)| TABLE.resolve(&words).ok());
         let first = entries
             .find(|entry| entry.may_write() || entry.is(Property::RunsQueue) || entry.has(Flag::Blocking))?;
@@ -188,7 +188,7 @@ impl Handover {
     fn session_with_wait(&self) -> Option<Bytes> {
         let mut saved = SavedSession::from_bytes(self.session.as_deref()?)?;
         let may_block = || {
-            let first = verdict::commands(self.seen()).next();
+            let first = exposure::commands(self.seen()).next();
             first.is_some_and(|(words, _)| TABLE.resolve(&words).is_ok_and(|entry| entry.has(Flag::Blocking)))
         };
         if saved.interrupted.is_none() && (saved.is_multi_broken.is_some() || !may_block()) {
@@ -199,11 +199,12 @@ impl Handover {
     }
 
     pub fn arrival(&self) -> Arrival {
-        let (verdicts, ends) = verdict::judge(&TABLE, self.seen(), self.queued, self.waived.max(self.queued));
+        let (exposures, ends) =
+            exposure::judge(&TABLE, self.seen(), self.queued, self.waived.max(self.queued));
         Arrival {
             session: self.session_with_wait().or_else(|| self.session.clone()),
             subscriptions: self.subscriptions.clone(),
-            verdicts,
+            exposures,
             receipts: ReceiptLog::new(self.origin),
             ends,
         }

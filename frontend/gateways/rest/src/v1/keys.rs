@@ -15,7 +15,7 @@ use super::store::{self, Expiry, Operation};
 use super::value::{AnyValue, NewValue, Type};
 use crate::body::{OCTET_STREAM, respond};
 use crate::caller::Caller;
-use crate::condition::{Conditions, Verdict};
+use crate::condition::{Conditions, Precondition};
 use crate::headers::{accepts, describe_expiry, is_media_type};
 use crate::json::{self, JSON};
 use crate::path::{Selection, WriteQuery, check_ttl};
@@ -83,7 +83,7 @@ pub(crate) async fn get_value(caller: Caller, request: Request) -> Result<Respon
     let judge = |head: &Head| conditions.judge_tags(std::slice::from_ref(&head.tag));
     if (is_head || !conditions.is_empty())
         && let Some((version, head)) = caller.app.heads.recall(&key, accepts_json)
-        && (is_head || judge(&head) != Verdict::Proceed)
+        && (is_head || judge(&head) != Precondition::Proceed)
         && Box::pin(store::has_version(&caller, &key, version)).await?
     {
         let content = [
@@ -132,16 +132,16 @@ fn represent(key: &Key, item: &Item, accepts_json: bool, now: UnixMillis) -> (He
     (head, body)
 }
 
-/// Answers a read whose conditions have given `verdict`. `proceed` builds the response if they ask for the value.
+/// Answers a read whose conditions have the result `precondition`. `proceed` builds the response if they ask for the value.
 fn answer(
     head: &Head,
-    verdict: Verdict,
+    precondition: Precondition,
     proceed: impl FnOnce() -> Result<Response, Problem>,
 ) -> Result<Response, Problem> {
-    let mut response = match verdict {
-        Verdict::Changed => return Err(Problem::precondition_failed()),
-        Verdict::Same => StatusCode::NOT_MODIFIED.into_response(),
-        Verdict::Proceed => proceed()?,
+    let mut response = match precondition {
+        Precondition::Changed => return Err(Problem::precondition_failed()),
+        Precondition::Same => StatusCode::NOT_MODIFIED.into_response(),
+        Precondition::Proceed => proceed()?,
     };
     let headers = response.headers_mut();
     set_tag(headers, &head.tag);

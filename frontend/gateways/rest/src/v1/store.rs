@@ -25,7 +25,7 @@ use super::value::NewValue;
 use crate::App;
 use crate::caller::Caller;
 use crate::channel::Words;
-use crate::condition::{Conditions, Verdict};
+use crate::condition::{Conditions, Precondition};
 use crate::idempotency::reply_in;
 use crate::problem::{Kind, Problem};
 
@@ -177,7 +177,7 @@ impl Operation {
         }
         let tag = self.item(draft)?.map(|item| item.tag(draft.now()));
         let tags: Vec<_> = tag.into_iter().flat_map(|tag| [format!("{tag}{JSON_TAG_SUFFIX}"), tag]).collect();
-        Ok(self.conditions.judge_tags(&tags) == Verdict::Proceed)
+        Ok(self.conditions.judge_tags(&tags) == Precondition::Proceed)
     }
 
     fn apply(&mut self, draft: &mut Draft) -> Result<Done, CommandError> {

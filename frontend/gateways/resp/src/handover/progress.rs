@@ -2,7 +2,7 @@
 //!
 //! A resume point tells the standby how much input has been answered and what the session was then,
 //! so that another frontend can continue from there. The connection reports each read, scan, start,
-//! reply and write to its [`Ledger`]. All offsets count bytes since the connection arrived at this
+//! reply and write to its [`Progress`]. All offsets count bytes since the connection arrived at this
 //! gateway.
 
 use std::collections::VecDeque;
@@ -44,7 +44,7 @@ fn is_plain(entry: &Entry) -> bool {
 /// Tracks how much of a relayed connection's input is answered, and the session at that point, to
 /// produce the resume points for its standby.
 #[derive(Default)]
-pub(crate) struct Ledger {
+pub(crate) struct Progress {
     read: usize,
     /// The offset in the input at which the last scanned command ends.
     pub(crate) scanned: usize,
@@ -73,7 +73,7 @@ pub(crate) struct Ledger {
     written: usize,
 }
 
-impl Ledger {
+impl Progress {
     pub(crate) fn new(session: &Session) -> Self {
         Self { is_dirty: true, queue_start: session.multi.as_ref().map(|_| 0), ..Self::default() }
     }

@@ -1,6 +1,6 @@
 //! Decides how to answer commands that a lost frontend may already have run.
 //!
-//! Each such command gets a [`Verdict`] from its place in the input. Together with the connection's
+//! Each such command gets an [`Exposure`] from its place in the input. Together with the connection's
 //! receipts, that decides whether the command runs again, gets its stored reply, or fails with an
 //! error that says whether it may have been applied.
 
@@ -23,10 +23,10 @@ const OVERTAKEN: CommandError = CommandError::ClusterDown(std::borrow::Cow::Borr
 
 const PASSED: &str = "NOREPLICAS the active frontend was lost; the write was not applied, but a later one of this pipeline was";
 
-/// The classification of a command that another frontend has already seen, which decides whether it
+/// How far a command may have got at another frontend that has already seen it, which decides whether it
 /// may run again. The numbers travel between frontends, and must not change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Verdict {
+pub enum Exposure {
     /// The command was answered with QUEUED, and goes back into the MULTI queue without a reply.
     Queued = 0,
     /// The command may have run. It runs again only if it changes nothing, or the receipts show
@@ -38,7 +38,7 @@ pub enum Verdict {
     Overtaken = 2,
 }
 
-impl Verdict {
+impl Exposure {
     pub fn from_byte(byte: u8) -> Self {
         match byte {
             0 => Self::Queued,
@@ -51,7 +51,7 @@ impl Verdict {
         CommandError::text(UNCERTAIN)
     }
 
-    /// Returns the reply that a command with this verdict gets instead of running, or `None` if it
+    /// Returns the reply that a command with this exposure gets instead of running, or `None` if it
     /// is to run. `command_outcome` is its outcome according to the receipts, if they can tell.
     pub(crate) fn reply(
         self,
@@ -132,7 +132,7 @@ pub(super) fn commands(input: &[u8]) -> impl Iterator<Item = (Vec<Bytes>, usize)
     std::iter::from_fn(move || Some((scanner.next(&mut rest, &limits).ok()??, input.len() - rest.len())))
 }
 
-/// Returns a verdict for each complete command in `input`, of which the first `queued` bytes wait
+/// Returns an exposure for each complete command in `input`, of which the first `queued` bytes wait
 /// for EXEC.
 ///
 /// Also returns the end offsets of the last commands, whose outcomes the receipts can tell. These
@@ -143,8 +143,8 @@ pub(super) fn judge(
     input: &[u8],
     queued: usize,
     waived: usize,
-) -> (Vec<Verdict>, Vec<usize>) {
-    let (mut verdicts, mut doubtful) = (Vec::new(), Vec::new());
+) -> (Vec<Exposure>, Vec<usize>) {
+    let (mut exposures, mut doubtful) = (Vec::new(), Vec::new());
     // The input may begin inside a MULTI. `is_mixed` says that the commands since the MULTI are not one
     // transaction.
     let (mut ends, mut in_multi, mut is_mixed) = (Vec::new(), false, false);
@@ -165,7 +165,7 @@ pub(super) fn judge(
             ends.push(end)
         }
         match end <= queued {
-            true => verdicts.push(Verdict::Queued),
+            true => exposures.push(Exposure::Queued),
             false => doubtful.push(words),
         }
     }
@@ -177,8 +177,8 @@ pub(super) fn judge(
     }
     let mut later = Writes::default();
     let backwards: Vec<_> = doubtful.iter().rev().map(|words| later.judge(table, words)).collect();
-    verdicts.extend(backwards.into_iter().rev());
-    (verdicts, ends)
+    exposures.extend(backwards.into_iter().rev());
+    (exposures, ends)
 }
 
 /// The keys that the later commands of a pipeline may have written, gathered while its commands are
@@ -190,19 +190,19 @@ struct Writes<'a> {
 }
 
 impl<'a> Writes<'a> {
-    fn judge(&mut self, table: &CommandTable, words: &'a [Bytes]) -> Verdict {
-        let Ok(entry) = table.resolve(words) else { return Verdict::Doubtful };
+    fn judge(&mut self, table: &CommandTable, words: &'a [Bytes]) -> Exposure {
+        let Ok(entry) = table.resolve(words) else { return Exposure::Doubtful };
         let mut keys = entry.key_places(words.len()).map(|at| &words[at]).peekable();
         let any_key = keys.peek().is_none() || entry.has(Flag::MovableKeys);
         if entry.may_write() {
             self.any_key |= any_key;
             self.keys.extend(keys);
-            return Verdict::Doubtful;
+            return Exposure::Doubtful;
         }
         let reads = entry.has(Flag::ReadOnly) || entry.is(Property::RunsQueue);
         let meets =
             self.any_key || any_key && !self.keys.is_empty() || keys.any(|key| self.keys.contains(key));
-        if reads && meets { Verdict::Overtaken } else { Verdict::Doubtful }
+        if reads && meets { Exposure::Overtaken } else { Exposure::Doubtful }
     }
 }
 
@@ -219,7 +219,7 @@ mod tests {
         let gateway = Gateway::new(config, tercet_coordinator::gated::engine().1, &TABLE, 0);
         let session = Session::new(gateway.clients.enter(Default::default()).client.clone(), &gateway);
         let runs = |name: &[u8], outcome| {
-            Verdict::Doubtful.reply(Some(&outcome), &session, TABLE.find(name).unwrap()).is_none()
+            Exposure::Doubtful.reply(Some(&outcome), &session, TABLE.find(name).unwrap()).is_none()
         };
         assert!(runs(b"get", CommandOutcome::Unapplied) && runs(b"ping", CommandOutcome::Passed));
         assert!(!runs(b"get", CommandOutcome::Passed) && !runs(b"ft.search", CommandOutcome::Passed));
