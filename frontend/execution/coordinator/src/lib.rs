@@ -9,6 +9,7 @@ pub mod announced;
 pub mod api;
 mod commit_hook;
 pub mod databases;
+pub mod document;
 pub mod engine;
 pub mod eviction;
 pub mod feed;

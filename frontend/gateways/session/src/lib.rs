@@ -15,7 +15,6 @@ pub mod clients;
 pub mod command;
 pub mod discovery;
 pub mod dispatch;
-mod document;
 mod earlier;
 pub mod encode;
 pub mod exchange;
@@ -47,3 +46,4 @@ mod traced;
 
 pub use scripting::functions::check_library;
 pub use state::{ReplyMode, Session, SyncOptions, Version};
+use tercet_coordinator::document;

@@ -4,20 +4,21 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tercet_common::{Ballot, Content, Database, Key, Row};
-use tercet_coordinator::api::data_of;
-use tercet_coordinator::{Answer, Change, Coordinator, Found, OpError, ReadLevel};
+
+use crate::api::data_of;
+use crate::{Answer, Change, Coordinator, Found, OpError, ReadLevel};
 
 /// One version of a value that Tercet keeps for itself under a hidden key, such as the users or the
 /// function libraries.
-pub(crate) struct Document {
+pub struct Document {
     key: Key,
     version: Option<Ballot>,
     /// The document's content, or `None` if nothing is stored under its key.
-    pub(crate) bytes: Option<Bytes>,
+    pub bytes: Option<Bytes>,
 }
 
 impl Document {
-    pub(crate) async fn read(
+    pub async fn read(
         coordinator: &Coordinator,
         database: Database,
         name: &'static str,
@@ -29,7 +30,7 @@ impl Document {
 
     /// Returns the ballot of a stored document without fetching its bytes, or `None` if there is
     /// none. The ballot changes whenever the content does, and at times without.
-    pub(crate) async fn version(
+    pub async fn version(
         coordinator: &Coordinator,
         database: Database,
         name: &'static str,
@@ -39,7 +40,7 @@ impl Document {
 
     /// Stores `bytes` as the successor of this version of the document. Returns `false` if the
     /// caller has to read it again, because another writer was first or its shard has moved.
-    pub(crate) async fn replace(self, coordinator: &Coordinator, bytes: Bytes) -> Result<bool, OpError> {
+    pub async fn replace(self, coordinator: &Coordinator, bytes: Bytes) -> Result<bool, OpError> {
         let Self { key, version, .. } = self;
         let replaced =
             coordinator.update_outline(key, move |row, _| match row.map(|row| row.ballot) == version {
