@@ -30,6 +30,9 @@ pub(crate) struct RoleArgs<R: Role> {
     /// The form of the commands in advice (used by `tercet up`)
     #[arg(long, hide = true)]
     command_template: Option<String>,
+    /// `snapshot-dir` lies in the data directory (used by `tercet up`)
+    #[arg(long, hide = true)]
+    private_snapshot_dir: bool,
 }
 
 /// The release and, if the build knew it, the commit.
@@ -41,11 +44,12 @@ const OPEN_FILES_MAX: u64 = 1 << 20;
 
 /// Runs a frontend until SIGTERM, SIGINT, or with `exit_with_parent` until standard input ends.
 pub(crate) fn frontend(
-    RoleArgs { flags, exit_with_parent, command_template }: FrontendArgs,
+    RoleArgs { flags, exit_with_parent, command_template, private_snapshot_dir }: FrontendArgs,
 ) -> anyhow::Result<()> {
     let (mut config, process) = crate::settings::frontend::read(flags, &ProcessEnvironment)?;
     config.cluster_secret = Some(config.cluster_secret.map_or_else(personal_cluster_secret, Ok)?);
     (config.version, config.command_template) = (VERSION, command_template);
+    config.is_snapshot_dir_private = private_snapshot_dir;
     let sizes = sizing::report(process.memory, &frontend_sizes(&config));
     let plan = process.plan.as_ref();
     check_limit(plan, exit_with_parent)?;

@@ -11,6 +11,7 @@ pub mod clock;
 pub mod damage;
 pub mod earlier;
 pub mod encoding;
+pub mod home;
 pub mod key;
 mod key_count;
 pub mod listing;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tercet_common::clock::ClockError;
 use tercet_common::damage::Flaw;
+use tercet_common::home::Home;
 use tercet_common::key::KeyTooLong;
 use tercet_common::message::{LeaseRequest, Promises, ReplicaVersion};
 use tercet_common::worker_id::InvalidWorkerId;
@@ -61,6 +62,20 @@ pub(crate) fn bounded(value: u64) -> Result<u64, WireError> {
 
 pub fn partition_from_wire(id: u32) -> Result<PartitionId, WireError> {
     u16::try_from(id).ok().and_then(PartitionId::new).ok_or(WireError::Partition(id))
+}
+
+impl From<Home> for v1::DatabaseHome {
+    fn from(Home { system, database, table, first_transaction, major_version, is_known_copy }: Home) -> Self {
+        Self { system, database, table, first_transaction, major_version, is_known_copy }
+    }
+}
+
+impl From<v1::DatabaseHome> for Home {
+    fn from(wire: v1::DatabaseHome) -> Self {
+        let v1::DatabaseHome { system, database, table, first_transaction, major_version, is_known_copy } =
+            wire;
+        Self { system, database, table, first_transaction, major_version, is_known_copy }
+    }
 }
 
 impl From<Promise> for v1::Promise {

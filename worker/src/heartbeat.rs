@@ -139,6 +139,7 @@ pub(crate) async fn probe(
                 beat.data_epoch = Some(engine.data_epoch.load(Ordering::Relaxed));
             }
             beat.database_server = usage.server.or(beat.database_server);
+            beat.home = usage.home.map(Into::into).or(beat.home);
             beat.journal_seq = journal_seq.max(beat.opened_journal_seq);
             // A successor on the same database would have shut this process out of it.
             if probed.is_ok() {

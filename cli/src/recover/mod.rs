@@ -154,7 +154,8 @@ async fn recover(
             progress.advance(format!("{done} of {PARTITIONS} partitions {phase}"), done, PARTITIONS.into());
         }
     };
-    let founding = Founding { identity: ClusterIdentity(rand::random()), zones: args.zones.clone() };
+    let founding =
+        Founding { identity: ClusterIdentity::recovered(rand::random()), zones: args.zones.clone() };
     let mut rebuilt = Vec::new();
     let (plan, mut report) = loop {
         let disks = open_all(args, sources, progress).await?;

@@ -50,6 +50,9 @@ pub(crate) struct ServeArgs {
     /// The form of the commands in advice (used by `tercet up`)
     #[arg(long, hide = true)]
     command_template: Option<String>,
+    /// `snapshot-dir` lies in the data directory (used by `tercet up`)
+    #[arg(long, hide = true)]
+    private_snapshot_dir: bool,
     /// What this process has kept from before it replaced itself
     #[arg(long, hide = true, env = again::VARIABLE)]
     earlier_life: Option<EarlierLife>,
@@ -57,10 +60,12 @@ pub(crate) struct ServeArgs {
 
 /// Stands by or serves until SIGTERM or SIGINT.
 pub(crate) fn run(args: ServeArgs) -> anyhow::Result<()> {
-    let ServeArgs { url, flags, exit_with_parent, command_template, earlier_life } = args;
+    let ServeArgs { url, flags, exit_with_parent, command_template, private_snapshot_dir, earlier_life } =
+        args;
     let mut settings = crate::settings::serve::read(url, flags, &ProcessEnvironment)?;
     (settings.frontend.version, settings.worker.version) = (role::VERSION, role::VERSION);
     settings.frontend.command_template = command_template;
+    settings.frontend.is_snapshot_dir_private = private_snapshot_dir;
     let process = settings.process.clone();
     role::check_limit(process.plan.as_ref(), exit_with_parent)?;
     role::end_on_panic(Some(WORKER_THREAD));

@@ -200,6 +200,7 @@ mod tests {
             ("maxmemory-policy", "volatile-ttl"),
             ("snapshot-dir", "saves"),
             ("archive", "archived"),
+            ("replace-original", "0123456789abcdef"),
             ("archive-retention", "2d"),
             ("archive-backlog-bytes", "15MiB"),
             ("follower-backlog-bytes", "16MiB"),
@@ -244,6 +245,7 @@ mod tests {
                 "copy_page_keys_max",
                 "has_one_database",
                 "command_template",
+                "is_snapshot_dir_private",
             ]
             .iter()
             .any(|name| b.starts_with(name));

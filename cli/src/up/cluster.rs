@@ -547,6 +547,7 @@ fn frontend(factory: &PartFactory, index: usize) -> Spec {
     args.extend(plan.archive.iter().map(|archive| flag("archive", archive)));
     if plan.settings.set("TERCET_SNAPSHOT_DIR").is_none() {
         args.push(flag("snapshot-dir", plan.dir.snapshots().display()));
+        args.push("--private-snapshot-dir".to_owned());
     }
     if plan.password {
         args.push(flag("password-file", plan.dir.password_file().display()));

@@ -1,5 +1,7 @@
 //! `tercet serve` on a PostgreSQL that belongs to somebody else: see docs/serve.md.
 
+mod cleaners;
+mod copies;
 mod standby;
 
 use std::net::SocketAddr;
@@ -449,10 +451,15 @@ async fn the_store_grows_to_three_copies_while_clients_write() {
     let ports = format!("--resp={resp}|--rest={rest}|--listen={listen}");
     let mut frontend = role(format!("frontend|--workers=w1,w2,w3|--heartbeat-timeout=60s|{ports}"));
     let mut first = worker("w1", &url);
-    until("the two roles serve", |status| status.ready).await;
+    until("one worker is not believed", |status| {
+        assert!(!status.ready);
+        status.start_obstacles.iter().any(|it| it.contains("start the other workers"))
+    })
+    .await;
+    let _second = worker("w2", &servers[1].create_database());
+    until("the first worker serves", |status| status.ready).await;
     let mut load = Load::start(resp, "growing", 2);
     load.proceed(100).await;
-    let _second = worker("w2", &servers[1].create_database());
     until("the second worker waits", |status| format!("{:?}", status.ring).contains("for a third worker"))
         .await;
     let _third = worker("w3", &servers[2].create_database());

@@ -34,8 +34,8 @@ names! {
     WorkerNotVoting, WorkerRefused, DatabaseFailing, TableLocked, DurabilityOff, WritesLost, SlowCommits, DiskFilling,
     DiskNearlyFull, CopyingPaused, LossWouldNotFit, SharedServer,
     VacuumBlocked, UnderReplicated, DamagedKeys, DamageBlocksKeys, DamageUnrepaired,
-    DamageFound, SearchImpaired, ArchiveBehind, ArchiveWithoutBase, FollowerBehind, FollowerGone,
-    FollowerIncomplete,
+    DamageFound, SearchImpaired, NotTheOriginal, ArchiveBehind, ArchiveWithoutBase, FollowerBehind,
+    FollowerGone, FollowerIncomplete,
     Demoted, ClockSkew, SlowDns, CertificateExpiring, CertificateExpired, BackgroundWorkFailing, WritesSlowed,
     MixedVersions,
 }

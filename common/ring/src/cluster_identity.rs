@@ -11,6 +11,21 @@ use crate::RingConfig;
 #[display("{_0:016x}")]
 pub struct ClusterIdentity(pub u64);
 
+impl ClusterIdentity {
+    /// The bit that marks a recovered cluster. A founded one takes its identity from an incarnation, which has 63 bits.
+    const RECOVERED: u64 = 1 << 63;
+
+    /// Returns the identity of a cluster that `tercet recover` founds.
+    pub fn recovered(random: u64) -> Self {
+        Self(random | Self::RECOVERED)
+    }
+
+    /// Whether an operator has founded this cluster on the disks that were left, and so has given up all others.
+    pub fn is_recovered(self) -> bool {
+        self.0 & Self::RECOVERED != 0
+    }
+}
+
 impl FromStr for ClusterIdentity {
     type Err = std::num::ParseIntError;
     fn from_str(text: &str) -> Result<Self, Self::Err> {

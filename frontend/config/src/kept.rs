@@ -115,7 +115,9 @@ impl Config {
                 "tls-cert" | "tls-client-ca" | "cluster-tls-cert" => lack(&format!("`{key}`"), OFF),
                 // Only the user knows whether this machine has the directory or the credentials, and whether this
                 // cluster is a copy that must leave the archive alone.
-                "archive" => lack(&format!("`{key}` {value}"), OFF),
+                "archive" => {
+                    lack(&format!("`{key}` {value}, which a copy of the cluster must not be given"), OFF)
+                }
                 // The memory has been divided for smaller values.
                 "value-bytes-max" if alone.value_bytes_max > self.value_bytes_max => {
                     lack(&format!("`{key}` {value}"), &self.value_bytes_max.to_string());

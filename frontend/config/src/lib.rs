@@ -261,6 +261,12 @@ settings! {
         #[setting("archive", "URL|off", parse = archive_or_off, compare = as_location)]
         pub archive: Option<Location> = None,
 
+        /// Once, take over the archive, `snapshot-dir` and identity of the store that this one was copied or restored from.
+        /// That locks the original out, so never give it to a copy for tests
+        #[setting("replace-original", "CODE", parse = replacement_code, compare = never)]
+        /// The store names the code. It is valid for that store alone, and only once.
+        pub replace_original: Option<u64> = None,
+
         /// How far back the archive can restore
         #[setting("archive-retention", "DURATION", default = "7d", parse = retention, compare = as_seconds)]
         pub archive_retention: Duration,
@@ -317,6 +323,9 @@ settings! {
 
         /// The form of a command line that acts on this cluster, if `tercet up` runs it. Advice is written in that form.
         pub command_template: Option<String> = None,
+
+        /// Whether `snapshot_dir` lies in the data directory of `tercet up`, so that a copy of the store has its own.
+        pub is_snapshot_dir_private: bool = false,
 
         /// The version that the status shows for this frontend. The binary appends its commit hash.
         pub version: &'static str = env!("CARGO_PKG_VERSION"),

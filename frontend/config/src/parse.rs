@@ -26,6 +26,11 @@ pub fn ring(text: &str) -> Result<Vec<RingWorker>, String> {
     Ok(workers)
 }
 
+pub(crate) fn replacement_code(text: &str) -> Result<u64, String> {
+    let code = u64::from_str_radix(text, 16).ok().filter(|_| text.len() == 16);
+    code.ok_or_else(|| "the 16 digits that the condition `NotTheOriginal` or the log names".to_owned())
+}
+
 /// Parses one worker of the ring, given as `ID[=VNODES][@ZONE]`.
 fn ring_worker(text: &str) -> Result<RingWorker, String> {
     let (text, zone) = match text.split_once('@') {

@@ -51,6 +51,7 @@ impl Driver {
                 format!("commands hang on slots {}", held.shard.partitions),
             ));
         }
+        own.extend(self.running().flat_map(|held| held.cluster.refused_places()));
         own.extend(config.tls.iter().chain(&config.cluster_tls).flat_map(Tls::symptoms));
         own.extend(self.retention_symptom());
         own.extend(tercet_os::dns::trouble().map(|cause| Symptom::new(Name::SlowDns, cause)));

@@ -514,6 +514,8 @@ pub struct Usage {
     /// A number that is the same for all stores in one database server. `None` if the store is not open, or has no
     /// server.
     pub server: Option<u64>,
+    /// Where the database lives. `None` if the store is not open, or cannot be copied.
+    pub home: Option<tercet_common::home::Home>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

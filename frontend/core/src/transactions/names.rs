@@ -114,6 +114,11 @@ pub fn is_exit_marker(key: &Key) -> bool {
     key.database() == Database::TRANSACTIONS && untagged.is_some_and(|name| name.starts_with(b"exit."))
 }
 
+/// The record by which a store is told from its copies. Unlike the spool, it outlasts `tercet recover`.
+pub fn home() -> Key {
+    key(Database::TRANSACTIONS, format!("{TAG}home"))
+}
+
 /// The name of [`users`].
 pub const USERS: &str = "users";
 

@@ -110,7 +110,7 @@ impl Catalog {
     pub async fn read(store: &Store) -> anyhow::Result<Self> {
         let owner =
             store.get(OWNER).await?.and_then(|bytes| objects::decode::<ArchiveIdentity>(OWNER, &bytes).ok());
-        let id = owner.map(ArchiveIdentity::known_id).transpose()?;
+        let id = owner.as_ref().map(ArchiveIdentity::known_id).transpose()?;
         let mut periods = Vec::<Period>::new();
         for mut period in Period::read_all(store).await? {
             if let Some(previous) = periods.last_mut() {

@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tercet_common::UnixMillis;
 use tercet_core::transactions::names::Names;
+use tercet_home::Claim;
 use tercet_ring::Partitions;
 use tercet_ring::shards::SHARDS_MAX;
 
@@ -23,22 +24,25 @@ pub(crate) const SHARDED_FORMAT: u32 = 2;
 /// The name of the archive's directory that contains all tracks except the one from before the first
 /// resharding.
 pub(crate) const TRACKS: &str = "shards";
-/// The name of the object that marks a location as an archive, and holds its format and id.
+/// The name of the object that marks a location as an archive, and holds its format, id and claim.
 pub(crate) const OWNER: &str = "archive";
 /// The size, in bytes, at which an archive object takes no further frame.
 pub(crate) const OBJECT_BYTES: usize = 8 * 1024 * 1024;
 
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ArchiveIdentity {
     pub(crate) format: u32,
     /// The archive's random id. The cluster draws it, and keeps it with its data.
     pub(crate) id: u64,
+    /// The claim that tells the owner from its copies, which have the same id. Release 0.8.0 and earlier write none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) claim: Option<Claim>,
 }
 
 impl ArchiveIdentity {
     /// Returns the archive's id, or an error if the archive has a format that this release does not
     /// know.
-    pub(crate) fn known_id(self) -> anyhow::Result<u64> {
+    pub(crate) fn known_id(&self) -> anyhow::Result<u64> {
         ensure!(
             (UNSHARDED_FORMAT..=SHARDED_FORMAT).contains(&self.format),
             "the archive has format {}, and this release knows those up to {SHARDED_FORMAT}",

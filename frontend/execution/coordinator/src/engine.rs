@@ -187,6 +187,11 @@ pub trait Admin: Send + Sync {
     fn status(&self) -> ClusterStatus;
     /// Read-only access to single workers. `None` if the engine has no workers.
     fn inspect(&self) -> Option<Arc<dyn Inspect>>;
+    /// Makes sure that `snapshot-dir` is this store's, and not that of the store which it was copied from. That can take
+    /// a few seconds after a restart of the databases.
+    fn claim_snapshot_dir(&self) -> BoxFuture<'static, std::io::Result<()>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
     /// Waits until every replica has all writes acknowledged so far. Returns `false` if `timeout`
     /// runs out first.
     fn copied(&self, timeout: Option<Duration>) -> BoxFuture<'static, bool>;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tercet_common::cache::{Cache, Footprint};
+use tercet_common::home::Boot;
 use tercet_common::sync::Changes;
 use tercet_common::{Key, KeyHash, PartitionId, Row, WorkerId};
 use tercet_core::transactions::LoggedKey;
@@ -27,6 +28,11 @@ pub trait Inspect: Send + Sync {
     /// The last seq of a worker's journal that was durable at the worker's latest answer on the present
     /// connection.
     fn answered_end(&self, worker: &Member) -> Option<u64>;
+    /// The start in which a worker runs, or `None` unless it is known to have lost no data. Sends no request.
+    fn boot(&self, worker: &Member) -> Option<Boot>;
+    /// The latest starts of a worker that the store knows of, oldest first. A restore makes it forget those that came
+    /// after the backup.
+    fn boots<'a>(&'a self, worker: &'a Member) -> BoxFuture<'a, Result<Vec<Boot>, OpError>>;
     /// Notes that a change feed is open. A feed learns of an expiry only when the key's row is deleted, so that must not
     /// be put off.
     fn note_feed(&self) {}

@@ -3,21 +3,22 @@
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
+use futures_util::future::{BoxFuture, join};
 use tercet_archive::TrackId;
 use tercet_archive::shipper::{self, Answer, Settings, Shipper, Source, Tenure};
-use tercet_common::{Content, Database, Databases, Key, ReplicaReply, ReplicaRequest, RowId};
+use tercet_common::{Content, Database, Databases, Key, RowId};
 use tercet_coordinator::api::{Found, OpError, ReadLevel, ReadOp};
 use tercet_coordinator::locking::ask;
 use tercet_core::transactions::record::Position;
 use tercet_core::transactions::tap::{Awaited, Taken};
+use tercet_home::{Claimant, Denial};
 use tercet_monitoring::status::ArchiveStatus;
 use tercet_ring::RingConfig;
 use tercet_scheduler::{Scheduler, Step};
 
 use crate::context::Context;
 use crate::cores::Cores;
+use crate::home::HomeKeeper;
 use crate::scan::{self, Scans};
 use crate::transactor::Transactor;
 use crate::workers::Workers;
@@ -38,6 +39,7 @@ pub(super) struct Archive {
     cores: Arc<Cores>,
     transactor: Arc<Transactor>,
     scans: Arc<Scans>,
+    home: Arc<HomeKeeper>,
     /// Set when the tenure begins, whose configuration names the track.
     shipper: OnceLock<Arc<Shipper>>,
     /// The longest archive retention of any frontend. Nothing younger is deleted. See [`Source::longest_retention`].
@@ -51,15 +53,16 @@ impl Archive {
         cores: &Arc<Cores>,
         transactor: &Arc<Transactor>,
         scans: &Arc<Scans>,
+        home: &Arc<HomeKeeper>,
     ) -> Arc<Self> {
         shipper::export_metrics();
         if context.config.archive.is_some() {
             tercet_common::value::record_long_edits();
         }
         let (context, workers, cores) = (context.clone(), workers.clone(), cores.clone());
-        let (transactor, scans) = (transactor.clone(), scans.clone());
+        let (transactor, scans, home) = (transactor.clone(), scans.clone(), home.clone());
         let (shipper, longest_retention) = (OnceLock::new(), Duration::MAX.into());
-        Arc::new(Self { context, workers, cores, transactor, scans, shipper, longest_retention })
+        Arc::new(Self { context, workers, cores, transactor, scans, home, shipper, longest_retention })
     }
 
     /// Tells the shipper, if there is one, that a checkpoint waits for the spool. See [`Shipper::hurry`].
@@ -89,7 +92,8 @@ impl Archive {
         *self.longest_retention.lock() = longest;
     }
 
-    /// `ring` is a configuration of this tenure. The future works for as long as it is polled.
+    /// `ring` is a configuration of this tenure. The future works for as long as it is polled, and also renews
+    /// the claim of `snapshot-dir`.
     pub(super) fn run(self: &Arc<Self>, ring: &RingConfig) -> impl Future<Output = ()> + use<> {
         let shipper = self.shipper.get_or_init(|| {
             let tenure = ring.resharding.map_or_else(Tenure::default, |resharding| {
@@ -110,7 +114,7 @@ impl Archive {
         let (archive, shipper) = (self.clone(), shipper.clone());
         async move {
             archive.context.readiness.recovered().await;
-            shipper.run().await;
+            join(shipper.run(), archive.home.keep_snapshot_dir()).await;
         }
     }
 
@@ -182,26 +186,13 @@ impl Source for ShardSource {
 
     fn get_anywhere(&self, key: Key) -> Answer<'_, Option<Content>> {
         Box::pin(async move {
-            let archive = &self.archive()?;
-            let group = archive.workers.group(key.partition()).ok_or(OpError::MOVING)?;
-            let get = &ReplicaRequest::Get { epoch: group.epoch, key, digest: false };
-            let timeout = archive.context.config.replica_timeout;
-            let ask =
-                |worker| async move { (worker, archive.workers.ask(worker, get.clone(), timeout).await) };
-            let mut replies = FuturesUnordered::from_iter(group.everyone().into_iter().map(ask));
-            let mut ballots = Vec::new();
-            while let Some((worker, reply)) = replies.next().await {
-                let Some(ReplicaReply::Version(held)) = reply else { continue };
-                ballots.push((worker, held.ballot));
-                if group.is_quorum(|worker| ballots.contains(&(worker, held.ballot))) {
-                    return Ok(held
-                        .row
-                        .map(|row| row.content)
-                        .filter(|content| content.data_type().is_some()));
-                }
-            }
-            Err(OpError::ReadUnavailable)
+            let archive = self.archive()?;
+            archive.workers.read_agreed(key, archive.context.config.replica_timeout).await
         })
+    }
+
+    fn claimant(&self) -> BoxFuture<'_, Result<Option<Claimant>, Denial>> {
+        Box::pin(async { self.0.upgrade().ok_or(Denial::Undecided)?.home.claimant().await })
     }
 
     fn put(&self, key: Key, content: Content) -> Answer<'_, ()> {
@@ -251,10 +242,11 @@ mod tests {
 
     use super::*;
     use crate::cores::tests::{Stored, Unconnected, key};
+    use crate::inspect::tests::membership;
     use crate::workers::tests::config;
 
     /// Nothing is written to `location`, because no test lets the shipper run.
-    fn archive(location: Option<&str>) -> (Unconnected, Arc<Archive>) {
+    async fn archive(location: Option<&str>) -> (Unconnected, Arc<Archive>) {
         let settings = Config { archive: location.map(|it| it.parse().unwrap()), ..Config::new(Vec::new()) };
         let context =
             Context::new(Arc::new(settings), Incarnation(1), Default::default(), Default::default());
@@ -263,13 +255,14 @@ mod tests {
         let Unconnected { context, workers, cores, .. } = &shard;
         let transactor = Transactor::new(context, cores);
         let scans = Scans::new(context, workers, cores, &transactor, &Arc::default(), Box::new(|| None));
-        let archive = Archive::new(context, workers, cores, &transactor, &scans);
+        let home = HomeKeeper::new(context, &membership(context).await, workers, cores);
+        let archive = Archive::new(context, workers, cores, &transactor, &scans, &home);
         (shard, archive)
     }
 
     #[tokio::test]
     async fn a_tenure_has_one_shipper_which_does_not_keep_it_alive() {
-        let (_shard, archive) = archive(None);
+        let (_shard, archive) = archive(None).await;
         assert!(archive.spool().is_none());
         let [first, second] = [1, 2].map(|epoch| {
             drop(archive.run(&config(epoch, 0..3)));
@@ -284,7 +277,7 @@ mod tests {
     #[tokio::test]
     async fn only_a_configured_archive_has_a_status_and_is_waited_for() {
         for location in [None, Some("/archive")] {
-            let (shard, archive) = archive(location);
+            let (shard, archive) = archive(location).await;
             let shown = || archive.status().map(|status| status.location);
             let would_wait = || archive.catch_up(LAST_UPLOAD_TIMEOUT).now_or_never().is_none();
             assert_eq!(shown().as_deref(), location);
@@ -299,7 +292,7 @@ mod tests {
 
     #[tokio::test]
     async fn nothing_may_be_trimmed_before_the_retention_is_known_or_after_the_tenure() {
-        let ((_shard, archive), hour) = (archive(None), Duration::from_secs(3_600));
+        let ((_shard, archive), hour) = (archive(None).await, Duration::from_secs(3_600));
         let source = ShardSource(Arc::downgrade(&archive));
         assert_eq!(source.longest_retention(), Duration::MAX);
         archive.keep_for(hour);
@@ -310,7 +303,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_spool_can_be_written_and_read_while_clients_are_refused() {
-        let ((shard, archive), stored) = (archive(None), &mut Stored::default());
+        let ((shard, archive), stored) = (archive(None).await, &mut Stored::default());
         let (source, frame) = (ShardSource(Arc::downgrade(&archive)), Content::string("frame", None));
         shard.context.readiness.stop();
         assert_eq!(shard.serve(stored, source.put(key(), frame.clone())).await, Ok(()));

@@ -29,6 +29,7 @@ use tercet_coordinator::Coordinator;
 use tercet_coordinator::databases::numbering::CurrentNumbering;
 use tercet_hub::Hub;
 use tercet_membership::MembershipHandle;
+use tercet_monitoring::symptom::{Name, Symptom};
 use tercet_proto::v1::DatabaseCount;
 use tercet_ring::{Partitions, RingConfig};
 
@@ -42,6 +43,7 @@ use crate::cores::Cores;
 use crate::damage::DamagedList;
 use crate::healing::Healing;
 use crate::healing::shell::HealedShard;
+use crate::home::HomeKeeper;
 use crate::inspect::Inspector;
 use crate::instruments::Instruments;
 use crate::pages::Pages;
@@ -73,6 +75,7 @@ pub struct Cluster {
     bodies: Arc<Bodies>,
     pages: Arc<Pages>,
     scans: Arc<Scans>,
+    home: Arc<HomeKeeper>,
     inspector: Arc<Inspector>,
     archive: Arc<Archive>,
     healed: Arc<HealedShard>,
@@ -102,13 +105,14 @@ impl Cluster {
             let this = this.clone();
             let coordinator = move || Some(Coordinator::new(Arc::new(ClusterEngine(this.upgrade()?))));
             let scans = Scans::new(&context, &workers, &cores, &transactor, &repairs, Box::new(coordinator));
-            let inspector = Inspector::new(&membership, &workers, &transactor);
+            let home = HomeKeeper::new(&context, &membership, &workers, &cores);
+            let inspector = Inspector::new(&membership, &workers, &transactor, &home);
             let healed = HealedShard::new(&context, &workers, &cores, &repairs, &bodies, &inspector);
             Self {
                 config,
                 partitions: context.partitions,
                 healing: healed.healing.clone(),
-                archive: Archive::new(&context, &workers, &cores, &transactor, &scans),
+                archive: Archive::new(&context, &workers, &cores, &transactor, &scans, &home),
                 context,
                 membership,
                 workers,
@@ -118,6 +122,7 @@ impl Cluster {
                 bodies,
                 pages,
                 scans,
+                home,
                 inspector,
                 healed,
                 census: Census::default(),
@@ -142,6 +147,17 @@ impl Cluster {
     /// Writes the spool and the archive, for as long as the future is polled. `ring` is a configuration of this tenure.
     pub fn run_archive(self: Arc<Self>, ring: &RingConfig) -> impl Future<Output = ()> + use<> {
         self.archive.run(ring)
+    }
+
+    /// Returns a symptom for the archive and for `snapshot-dir`, as far as they belong to another copy of the store.
+    pub fn refused_places(&self) -> impl Iterator<Item = Symptom> + use<> {
+        let places = [
+            ("archive", self.spool().and_then(|shipper| shipper.refusal())),
+            ("snapshot-dir", self.home.snapshot_dir_refusal()),
+        ];
+        places
+            .into_iter()
+            .filter_map(|(place, refusal)| Some(Symptom::new(Name::NotTheOriginal, refusal?).of(place)))
     }
 
     /// Waits until the previous frontend's transactions are taken over and clients can be served.

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use tercet_common::home::Boot;
 use tercet_common::sync::{Changes, SYNC_ENTRIES_MAX};
 use tercet_common::{
     Ballot, Databases, Key, KeyHash, PartitionId, Refusal, ReplicaReply, ReplicaRequest, Row, SyncReply,
@@ -20,6 +21,7 @@ use tercet_links::link::Link;
 use tercet_membership::MembershipHandle;
 use tercet_ring::{Member, RingConfig};
 
+use crate::home::HomeKeeper;
 use crate::transactor::Transactor;
 use crate::workers::Workers;
 
@@ -34,6 +36,7 @@ pub(crate) struct Inspector {
     membership: Arc<MembershipHandle>,
     workers: Arc<Workers>,
     transactor: Arc<Transactor>,
+    home: Arc<HomeKeeper>,
     key_names: KeyNames,
     rounds: Rounds,
     /// When a change feed last looked at the workers' journals.
@@ -45,10 +48,19 @@ impl Inspector {
         membership: &Arc<MembershipHandle>,
         workers: &Arc<Workers>,
         transactor: &Arc<Transactor>,
+        home: &Arc<HomeKeeper>,
     ) -> Arc<Self> {
         let (membership, workers, transactor) = (membership.clone(), workers.clone(), transactor.clone());
         let (key_names, rounds, feed_polled_at) = Default::default();
-        Arc::new(Self { membership, workers, transactor, key_names, rounds, feed_polled_at })
+        Arc::new(Self {
+            membership,
+            workers,
+            transactor,
+            home: home.clone(),
+            key_names,
+            rounds,
+            feed_polled_at,
+        })
     }
 
     fn find(&self, worker: &Member) -> Option<WorkerIx> {
@@ -142,6 +154,14 @@ impl Inspect for Inspector {
         Some(self.link(worker)?.journal_seq()).filter(|seq| *seq > 0)
     }
 
+    fn boot(&self, worker: &Member) -> Option<Boot> {
+        self.home.boot(worker)
+    }
+
+    fn boots<'a>(&'a self, worker: &'a Member) -> BoxFuture<'a, Result<Vec<Boot>, OpError>> {
+        Box::pin(self.home.boots(worker))
+    }
+
     fn note_feed(&self) {
         *self.feed_polled_at.lock() = Some(Instant::now());
     }
@@ -180,26 +200,34 @@ impl Inspect for Inspector {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::net::Ipv4Addr;
 
     use tercet_config::{Config, RingWorker};
     use tercet_coordinator::api::Loading;
 
     use super::*;
+    use crate::context::Context;
     use crate::cores::tests::{Unconnected, key};
     use crate::workers::tests::config;
 
-    /// Returns the inspector of a shard that has not formed, and whose workers never register.
-    async fn inspector() -> (Unconnected, Arc<Inspector>) {
-        let (shard, ring) = (Unconnected::new(), config(1, 0..3));
+    /// Starts the membership of three workers, which never register.
+    pub(crate) async fn membership(context: &Context) -> Arc<MembershipHandle> {
+        let ring = config(1, 0..3);
         let listed =
             |member: &Member| RingWorker { id: member.id.clone(), virtual_nodes: 32, zone: String::new() };
         let settings = Config::new(ring.members.iter().map(listed).collect());
         let settings = Config { grpc_listen: (Ipv4Addr::LOCALHOST, 0).into(), ..settings };
-        let membership = tercet_membership::start(&settings, shard.context.me, Default::default()).await;
-        let transactor = Transactor::new(&shard.context, &shard.cores);
-        let inspector = Inspector::new(&Arc::new(membership.unwrap()), &shard.workers, &transactor);
+        Arc::new(tercet_membership::start(&settings, context.me, Default::default()).await.unwrap())
+    }
+
+    /// Returns the inspector of a shard that has not formed.
+    async fn inspector() -> (Unconnected, Arc<Inspector>) {
+        let shard = Unconnected::new();
+        let Unconnected { context, workers, cores, .. } = &shard;
+        let membership = membership(context).await;
+        let home = HomeKeeper::new(context, &membership, workers, cores);
+        let inspector = Inspector::new(&membership, workers, &Transactor::new(context, cores), &home);
         (shard, inspector)
     }
 

@@ -9,6 +9,7 @@
 //! workers      the ring in force, the links, and requests that belong to no core
 //! cores        the cores with their locks, timers and rounds of read-index checks
 //! transactor   the transactions and their log
+//! home         the record that tells the store from its copies
 //! bodies       transfers of large values; `repair` has the writes that workers have missed
 //! scan         listings and counts; `inspect` reads journals for change feeds
 //! pages        paged values; `census`, `damage`, `archive` and `healing` do the other background work
@@ -23,6 +24,7 @@ mod cores;
 mod damage;
 pub mod healing;
 mod health;
+mod home;
 mod inspect;
 mod instruments;
 mod pages;

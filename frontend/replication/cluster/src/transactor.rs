@@ -292,14 +292,16 @@ impl Transactor {
     }
 
     /// Recovers the transaction log and runs transactions, for as long as it is polled. The cluster
-    /// must have formed. `hurry` is called under the mutex whenever a checkpoint waits for the spool.
-    pub(crate) async fn run(self: &Arc<Self>, hurry: impl Fn(Awaited)) {
+    /// must have formed. `hurry` is called under the mutex whenever a checkpoint waits for the spool. `prepare` runs
+    /// between the recovery and the first client.
+    pub(crate) async fn run(self: &Arc<Self>, hurry: impl Fn(Awaited), prepare: impl Future<Output = ()>) {
         let open = async {
             // No transaction begins before the log is recovered.
             while let Err(error) = self.load_numbering().await {
                 self.is_numbering_damaged.store(error == OpError::Damaged, Ordering::Relaxed);
                 tokio::time::sleep(RETRY_AFTER).await;
             }
+            prepare.await;
             self.context.readiness.open();
         };
         tokio::join!(biased; self.take_turns(hurry), open);
@@ -408,7 +410,7 @@ mod tests {
         assert_eq!((refusal(), transactor.is_running()), (Some(OpError::STARTING), false));
 
         shard.form();
-        let mut run = Box::pin(transactor.run(drop));
+        let mut run = Box::pin(transactor.run(drop, async {}));
         assert_eq!(run.as_mut().now_or_never(), None);
         assert_eq!((refusal(), transactor.is_running()), (Some(OpError::Loading(Loading::Recovering)), true));
 

@@ -5,8 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use parking_lot::RwLock;
-use tercet_common::{PartitionId, Refusal, ReplicaReply, ReplicaRequest};
+use tercet_common::{Content, Key, PartitionId, Refusal, ReplicaReply, ReplicaRequest};
+use tercet_coordinator::OpError;
 use tercet_core::{Group, Priority, WorkerIx};
 use tercet_links::link::{Link, MoreRequests};
 use tercet_proto::v1::replica_client::ReplicaClient;
@@ -92,6 +95,23 @@ impl Workers {
     pub(crate) fn client(&self, worker: WorkerIx) -> Option<(Arc<Link>, ReplicaClient<Channel>)> {
         let link = self.available_link(worker)?;
         link.client().map(|client| (link, client))
+    }
+
+    /// Reads a small key of any shard from its replicas. Fails unless a quorum has the same version within `timeout`.
+    pub(crate) async fn read_agreed(&self, key: Key, timeout: Duration) -> Result<Option<Content>, OpError> {
+        let group = self.group(key.partition()).ok_or(OpError::MOVING)?;
+        let get = &ReplicaRequest::Get { epoch: group.epoch, key, digest: false };
+        let ask = |worker| async move { (worker, self.ask(worker, get.clone(), timeout).await) };
+        let mut replies = FuturesUnordered::from_iter(group.everyone().into_iter().map(ask));
+        let mut ballots = Vec::new();
+        while let Some((worker, reply)) = replies.next().await {
+            let Some(ReplicaReply::Version(held)) = reply else { continue };
+            ballots.push((worker, held.ballot));
+            if group.is_quorum(|worker| ballots.contains(&(worker, held.ballot))) {
+                return Ok(held.row.map(|row| row.content).filter(|content| content.data_type().is_some()));
+            }
+        }
+        Err(OpError::ReadUnavailable)
     }
 
     /// Sends one request outside any core and waits up to `timeout`. On `None` there was no reply,

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use http::uri::Authority;
+use tercet_common::home::Home;
 use tercet_common::release::{self, TooOld};
 use tercet_common::worker_id::InvalidWorkerId;
 use tercet_common::{Epoch, PARTITIONS, PartitionId, WorkerId};
@@ -84,6 +85,8 @@ pub struct Report {
     pub data_epoch: Epoch,
     /// A number that is the same for all workers on one PostgreSQL server. `None` if the worker does not say.
     pub database_server: Option<u64>,
+    /// Where the worker's database lives. `None` if the worker does not say.
+    pub home: Option<Home>,
     /// Whether any frontend has told the worker, since its previous heartbeat, that it is the active frontend.
     pub hears_active: bool,
     /// Whether the worker sends heartbeats to this frontend only.
@@ -207,6 +210,7 @@ impl Beat {
                 keys: health.keys,
                 data_epoch: Epoch(message.data_epoch.unwrap_or_default()),
                 database_server: message.database_server,
+                home: message.home.map(Into::into),
                 hears_active: message.hears_active,
                 has_one_frontend: message.frontends == 1,
                 damage: message.damage.as_ref().map(Damage::from_wire),

@@ -101,6 +101,8 @@ pub struct Seen {
     pub address: String,
     pub identity: Identity,
     pub journal_seq: u64,
+    /// The worker's durable journal seq when its current boot began.
+    pub opened_journal_seq: u64,
     pub zone: String,
     pub virtual_nodes: u32,
     pub version: String,
@@ -550,6 +552,7 @@ impl Members {
                 address: e.beat.address.clone(),
                 identity: e.beat.identity.clone(),
                 journal_seq: e.beat.journal_seq,
+                opened_journal_seq: e.beat.opened_journal_seq,
                 zone: e.beat.zone.clone(),
                 virtual_nodes: e.beat.virtual_nodes,
                 version: e.beat.version.clone(),

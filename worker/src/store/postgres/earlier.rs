@@ -48,6 +48,11 @@ const FILE: &str = "SELECT f.root FROM (SELECT body AS root, \
      ORDER BY f.root = (SELECT substr(e.body, 1, 16) FROM tercet.entry AS e \
        WHERE e.partition = $1 AND e.key_hash = $2) DESC LIMIT 1";
 
+/// The condition that `tercet serve` has last run on this data in another database than the row `d` of `pg_database`.
+/// Release 0.8.0 records no home, but its note to the standbys begins with the OID of its database.
+pub(super) const IS_KNOWN_COPY: &str = "coalesce(substring(obj_description(to_regclass('tercet.proof_pkey'), 'pg_class') \
+     FROM '^[0-9]+(?=/)') <> d.oid::text, false)";
+
 /// The condition that a row of `pg_stat_activity` is a connection of a worker of release 0.7 or earlier, which takes no
 /// lock to mark it. Such a connection has a worker's name or, if a pooler has replaced that, is writing the journal.
 /// It may outlive its process, and must not commit after an upgraded worker has read the database.

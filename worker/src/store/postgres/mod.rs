@@ -36,6 +36,7 @@ mod expired;
 mod fence;
 mod footprint;
 mod history;
+mod home;
 pub(super) mod inspect;
 mod journal;
 mod leftovers;
@@ -252,6 +253,7 @@ struct Session {
     data_directory: Option<PathBuf>,
     /// See [`Server::fingerprint`].
     server_fingerprint: u64,
+    home: tercet_common::home::Home,
     metrics: Arc<Metrics>,
 }
 
@@ -447,6 +449,7 @@ impl PostgresStore {
         };
         let data_directory = disk::data_directory(&control, target, timeout).await?;
         let server_fingerprint = within(timeout, tenancy.server.fingerprint(&control)).await?;
+        let home = within(timeout, home::read(&control)).await?;
 
         let (writers, readers) = Connections::pair(target, tenancy, &lost, &self.metrics)?;
         Ok(Arc::new(Session {
@@ -472,6 +475,7 @@ impl PostgresStore {
             target: target.clone(),
             data_directory,
             server_fingerprint,
+            home,
             metrics: self.metrics.clone(),
         }))
     }
@@ -562,6 +566,7 @@ impl Session {
             keys,
             journal_seq,
             server: Some(self.server_fingerprint),
+            home: Some(self.home),
             ..Usage::default()
         }
     }

@@ -27,15 +27,9 @@ impl Server {
     /// Servers that are started together can start in the same microsecond. If they are copies of one `initdb` on one
     /// machine, their first processes tell them apart, and in containers their system identifiers do.
     pub(super) async fn fingerprint(self, client: &Client) -> Result<u64, Error> {
-        const SYSTEM: &str = "SELECT system_identifier FROM pg_control_system()";
         const FIRST_PROCESS: &str =
             "SELECT min(pid) FROM pg_stat_activity WHERE datid IS NULL AND usesysid IS NULL";
-        let system: Option<i64> = match client.query_one(SYSTEM, &[]).await {
-            Ok(row) => row.get(0),
-            // A managed service may keep the function from its users.
-            Err(error) if is_clean_abort(&error) => None,
-            Err(error) => return Err(error),
-        };
+        let system = system_identifier(client).await?;
         let process: Option<i32> = client.query_one(FIRST_PROCESS, &[]).await?.get(0);
         let started = self.0.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
         let facts = format!("{started} {} {}", system.unwrap_or_default(), process.unwrap_or_default());
@@ -46,5 +40,14 @@ impl Server {
     /// Whether this server answers the connection's reads.
     pub(super) async fn answers(self, client: &Client) -> Result<bool, Error> {
         Ok(self == Self(client.query_one("SELECT pg_catalog.pg_postmaster_start_time()", &[]).await?.get(0)))
+    }
+}
+
+/// Reads the number that `initdb` has given the server, or returns `None` if a managed service keeps it from its users.
+pub(super) async fn system_identifier(client: &Client) -> Result<Option<i64>, Error> {
+    match client.query_one("SELECT system_identifier FROM pg_control_system()", &[]).await {
+        Ok(row) => Ok(row.get(0)),
+        Err(error) if is_clean_abort(&error) => Ok(None),
+        Err(error) => Err(error),
     }
 }

@@ -12,6 +12,7 @@
 //! successor needs is on the workers, which refuse a deposed frontend.
 
 mod base;
+mod claim;
 mod gauges;
 mod held;
 mod pieces;
@@ -23,8 +24,8 @@ mod upkeep;
 mod upload;
 
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
@@ -35,6 +36,7 @@ use tercet_core::op::{OpError, ReadLevel};
 use tercet_core::transactions::names::Names;
 use tercet_core::transactions::record::Position;
 use tercet_core::transactions::tap::Taken;
+use tercet_home::{Claimant, Denial, Refusal};
 use tercet_monitoring::status::ArchiveStatus;
 use tercet_retry::backoff::BackoffPolicy;
 use tercet_scheduler::{Scheduler, Step};
@@ -103,6 +105,11 @@ pub trait Source: Send + Sync {
     /// one. Fails unless a quorum has the same version.
     fn get_anywhere(&self, key: Key) -> Answer<'_, Option<Content>>;
 
+    /// Returns the store as it may claim the archive, or `None` if it keeps no record of its home.
+    fn claimant(&self) -> BoxFuture<'_, Result<Option<Claimant>, Denial>> {
+        Box::pin(std::future::ready(Ok(None)))
+    }
+
     /// Writes one of the spool's hidden keys to the workers. A tombstone deletes the key.
     fn put(&self, key: Key, content: Content) -> Answer<'_, ()>;
 
@@ -160,6 +167,12 @@ struct Observed {
     /// The weight of log objects, in bytes, that may still be uploaded before a new base backup is due.
     /// `None` if one is due, or the upkeep has not run yet.
     base_due_in: Option<u64>,
+    /// Whether an upload of this shipper has found the archive to be its store's.
+    was_permitted: bool,
+    /// When this shipper last renewed the archive's claim.
+    claimed_at: Option<UnixMillis>,
+    /// The reason why the last upload was not permitted, if it was not.
+    denial: Option<Denial>,
     upload_error: Option<String>,
     upkeep_error: Option<String>,
 }
@@ -178,6 +191,9 @@ pub struct Shipper {
     pub(crate) store: OnceCell<Store>,
     #[new(default)]
     cluster_id: OnceCell<u64>,
+    /// The time at which this tenure first found the archive without a claim, or that of the head if it was later.
+    #[new(default)]
+    first_unclaimed_head: OnceLock<UnixMillis>,
     /// The highest ring configuration that has been passed to [`Self::close`], or `None` before the first
     /// call.
     #[new(default)]
@@ -249,6 +265,7 @@ impl Shipper {
             loop {
                 let next = Instant::now() + UPLOAD_INTERVAL;
                 let upload = if is_due { self.upload().boxed() } else { self.upload_unless_quiet().boxed() };
+                let upload = upload.inspect(|outcome| self.note_denial(outcome)).boxed();
                 let has_failed = !self.attempt(upload, |observed| &mut observed.upload_error).await;
                 is_due = timeout_at(next, self.upload_due.notified()).await.is_ok() || has_failed;
             }
@@ -328,6 +345,21 @@ impl Shipper {
         }
     }
 
+    /// Returns the refusal of the archive, if the last upload has met one.
+    pub fn refusal(&self) -> Option<Refusal> {
+        if let Some(Denial::Refused(refusal)) = self.observed.borrow().denial { Some(refusal) } else { None }
+    }
+
+    fn note_denial(&self, upload: &anyhow::Result<()>) {
+        let denial = upload.as_ref().err().and_then(|error| error.downcast_ref().copied());
+        self.observed.send_modify(|observed| {
+            if observed.denial.is_some() && upload.is_ok() {
+                self.upkeep_due.notify_one();
+            }
+            observed.denial = denial;
+        });
+    }
+
     /// Runs one round of uploading or upkeep, records or clears its error in the field that `slot` selects,
     /// and returns whether it succeeded. A panic counts as an error: not even a panic in the store's client
     /// may end the spool's loop, which clients depend on.
@@ -338,7 +370,9 @@ impl Shipper {
     ) -> bool {
         let outcome = AssertUnwindSafe(work).catch_unwind().await;
         let outcome = outcome.unwrap_or_else(|_| Err(anyhow!("a panic, which the frontend's log shows")));
-        let error = outcome.as_ref().err().map(|error| format!("{error:#}"));
+        // Each restart of the databases brings a short wait, which is no problem unless the archive falls behind.
+        let error = outcome.as_ref().err().filter(|error| error.downcast_ref() != Some(&Denial::Undecided));
+        let error = error.map(|error| format!("{error:#}"));
         self.observed.send_modify(|observed| {
             match (slot(observed).is_some(), &error) {
                 (false, Some(error)) => {

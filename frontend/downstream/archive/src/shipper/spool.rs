@@ -102,6 +102,9 @@ pub(super) struct Index {
     /// before it, or any if it is `None`. Release 0.6 drops this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) thin_from: Option<u64>,
+    /// The last value of `replace-original` that the archive's track has carried out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) obeyed: Option<u64>,
     /// The time up to which expiries are final: no later frame renews a key that has expired by then. It is
     /// the last [`Taken::horizon`].
     #[serde(skip)]
@@ -174,8 +177,17 @@ impl Index {
     /// Returns the index with which a new period begins: it has no run, and keeps the cluster's id and the
     /// numbering of frames. Frames that are left over are deleted after the next upload.
     fn for_period(self, period: Option<u64>) -> Self {
-        let (Self { id, deleted, .. }, end) = (self, Link { number: self.next_frame(), ..self.end });
-        Self { id, period, end, uploaded: end, deleted, uploaded_until: UnixMillis::now(), ..Self::default() }
+        let (Self { id, deleted, obeyed, .. }, end) = (self, Link { number: self.next_frame(), ..self.end });
+        Self {
+            id,
+            period,
+            end,
+            uploaded: end,
+            deleted,
+            obeyed,
+            uploaded_until: UnixMillis::now(),
+            ..Self::default()
+        }
     }
 
     /// Returns the index with which the archive's next run begins at the time `began`. All frames of the
@@ -582,6 +594,8 @@ mod tests {
         assert_stored_as(&index, &stored);
         let thin = Index { thin_from: Some(21), ..index };
         assert_stored_as(&thin, &stored.replace("20}}", r#"20},"thin_from":21}"#));
+        let obeyed = Index { obeyed: Some(22), ..index };
+        assert_stored_as(&obeyed, &stored.replace("20}}", r#"20},"obeyed":22}"#));
         let without_hash: Index = serde_json::from_str(&stored.replace(r#","hash":20"#, "")).unwrap();
         assert_eq!(without_hash.next_frame(), 17);
         assert_eq!(Names::UNSHARDED.spool(INDEX).as_bytes(), b"{t10790}spool.index");

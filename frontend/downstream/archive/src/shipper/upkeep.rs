@@ -4,6 +4,7 @@
 use tercet_common::UnixMillis;
 
 use super::Shipper;
+use super::claim::{Overtaken, Permit};
 use super::gauges::report_gap;
 use crate::catalog::Period;
 use crate::objects::{Base, head_name, start_of_part};
@@ -91,8 +92,12 @@ impl Shipper {
     /// one is due.
     pub(crate) async fn upkeep(&self) -> anyhow::Result<()> {
         let index = self.spool().await;
-        // The first upload calls for the upkeep.
-        let (store, Some(_)) = self.claim(&index).await? else { return Ok(()) };
+        let store = match self.permit(&index).await {
+            Ok(Permit { store, head: Some(_), .. }) => store,
+            Err(error) if !error.is::<Overtaken>() => return Err(error),
+            // The first upload of a run calls for the upkeep.
+            _ => return Ok(()),
+        };
         let archive = self.store().await?;
         let track = Track::read(archive, self.tenure.track).await?;
         let Some(run) = track.runs.iter().find(|run| run.number == index.run) else { return Ok(()) };

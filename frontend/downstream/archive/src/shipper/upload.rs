@@ -1,20 +1,19 @@
 //! Uploads the spool's frames to the archive as log objects, and then writes the head that says how far the
-//! run has come. Each upload first checks that no other cluster writes to the same location.
+//! run has come. Each upload first [checks](super::claim) that the archive is this store's.
 
-use anyhow::{Context, bail, ensure};
+use anyhow::bail;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
+use tercet_common::UnixMillis;
 use tercet_monitoring::metrics::ARCHIVE_UPLOADED;
 
 use super::Shipper;
+use super::claim::{Overtaken, Permit};
 use super::spool::{FRAMES_AT_ONCE, Index};
 use super::upkeep::weight;
 use crate::frame::Frame;
-use crate::objects::{
-    self, ArchiveIdentity, Head, LogObject, OBJECT_BYTES, OWNER, SHARDED_FORMAT, TrackId, UNSHARDED_FORMAT,
-    head_name,
-};
+use crate::objects::{self, Head, LogObject, OBJECT_BYTES, OWNER, head_name};
 use crate::store::Store;
 
 /// The time, in milliseconds, for which uploads go on after the last change in any shard. It lets an idle
@@ -31,69 +30,16 @@ pub(super) async fn put_frames(store: &Store, name: &str, frames: Vec<Frame>) ->
 }
 
 impl Shipper {
-    /// Returns the archive's store, after checking that the archive belongs to this cluster and has no
-    /// resharding that this tenure does not know of. An empty location is marked as this cluster's.
-    async fn claim_archive(&self) -> anyhow::Result<&Store> {
-        let (store, own) = (self.store().await?, self.tenure.track);
-        let id = *self.cluster_id.get_or_try_init(|| self.read_cluster_id()).await?;
-        let format = if own.period == 0 { UNSHARDED_FORMAT } else { SHARDED_FORMAT };
-        let mut owner = store.get(OWNER).await?;
-        if owner.is_none() {
-            store.put_if_absent(OWNER, objects::encode(&ArchiveIdentity { format, id })).await?;
-            owner = store.get(OWNER).await?;
-        }
-        let owner = objects::decode::<ArchiveIdentity>(
-            OWNER,
-            &owner.context("the archive does not keep its objects")?,
-        )?;
-        ensure!(owner.known_id()? == id, "it is the archive of another cluster: choose a new location");
-        if owner.format < format {
-            store.put(OWNER, vec![objects::encode(&ArchiveIdentity { format, id })]).await?;
-        }
-        let fits = |other: TrackId| other.period < own.period || TrackId { nth: own.nth, ..other } == own;
-        ensure!(
-            owner.format <= format && (own.period == 0 || store.tracks().await?.into_iter().all(fits)),
-            "it has a resharding that this cluster does not know of: choose a new location"
-        );
-        Ok(store)
-    }
-
-    /// Checks that no other cluster writes this shard's track, not even one that runs on a copy of these
-    /// disks. Returns the store for the track's directory, and the run's head if it has an intact one.
-    pub(super) async fn claim(&self, index: &Index) -> anyhow::Result<(Store, Option<Head>)> {
-        ensure!(index.run > 0, "there is no transaction log yet");
-        let store = self.claim_archive().await?.of(self.tenure.track);
-        let mut runs = store.runs().await?;
-        let (newest, head) = loop {
-            let newest = runs.pop_last().unwrap_or(index.run);
-            let name = head_name(newest);
-            match store.get(&name).await? {
-                // A foreign directory, such as one named after a date.
-                None if newest > index.run => {}
-                head => break (newest, head.and_then(|bytes| objects::decode::<Head>(&name, &bytes).ok())),
-            }
-        };
-        // The index is saved before the head is written, so it is read after it.
-        let Index { run, run_id, uploaded, .. } = *self.index().await;
-        let is_own = |head: Head| match newest == run {
-            true => head.run_id == run_id && (head.end.number < uploaded.number || head.end == uploaded),
-            false => head.end.number <= uploaded.number,
-        };
-        ensure!(
-            newest <= run && head.is_none_or(is_own),
-            "another copy of this cluster has written it: choose a new location"
-        );
-        Ok((store, head.filter(|_| newest == index.run)))
-    }
-
-    /// Uploads the spool and a new head, unless the last head is recent and no shard has changed since.
+    /// Uploads the spool and a new head, unless the last head and claim are recent and no shard has changed since.
     /// Changes in other shards count because they can be restored only up to this shard's head. Call it only
     /// if the last upload has succeeded.
     pub(crate) async fn upload_unless_quiet(&self) -> anyhow::Result<()> {
         let (index, interval) = (self.spool().await, self.store().await?.quiet_interval());
-        let uploaded = index.uploaded_until.0;
+        let is_recent = |age_ms: i64| (0..interval.as_millis() as i64).contains(&age_ms);
+        let (uploaded, claimed_at) = (index.uploaded_until.0, self.observed.borrow().claimed_at);
         if index.uploaded == index.end
-            && (0..interval.as_millis() as i64).contains(&(index.until.0 - uploaded))
+            && is_recent(index.until.0 - uploaded)
+            && claimed_at.is_none_or(|at| is_recent(UnixMillis::now().0 - at.0))
         {
             let changes =
                 join_all(self.tenure.track.siblings().map(|track| self.last_change(track.names()))).await;
@@ -110,8 +56,38 @@ impl Shipper {
         self.upload_up_to(self.spool().await).await
     }
 
+    /// Gets the permit for an upload, and renews the claim. A store that replaces its original first begins a new run,
+    /// unless it can continue the archive's.
+    async fn begin_upload(&self, index: &mut Index) -> anyhow::Result<Permit> {
+        let mut permit = self.permit(index).await;
+        if let Some(Overtaken(newest)) = permit.as_ref().err().and_then(anyhow::Error::downcast_ref) {
+            let mut latest = self.index().await;
+            latest.run = latest.run.max(*newest);
+            self.give_up_backlog(&mut latest, "this store has replaced one with other writes").await;
+            drop(latest);
+            *index = self.spool().await;
+            permit = self.permit(index).await;
+        }
+        let permit = permit?;
+        if let Some(renewed) = &permit.renewed {
+            self.store().await?.put(OWNER, vec![objects::encode(renewed)]).await?;
+            if renewed.claim.is_some() && self.is_first_shard() {
+                self.observed.send_modify(|observed| observed.claimed_at = Some(UnixMillis::now()));
+            }
+        }
+        self.observed.send_modify(|observed| observed.was_permitted = true);
+        Ok(permit)
+    }
+
+    /// Ends the run with a gap, without uploading the frames that wait.
+    async fn give_up_backlog(&self, index: &mut Index, reason: &str) {
+        (index.uploaded, index.backlog_bytes) = (index.end, 0);
+        self.end_run(index, reason).await;
+        self.release_due.notify_one();
+    }
+
     async fn upload_up_to(&self, mut index: Index) -> anyhow::Result<()> {
-        let (store, head) = self.claim(&index).await?;
+        let Permit { store, head, order, .. } = self.begin_upload(&mut index).await?;
         let may_have_hole = head.is_none_or(|head| head.end != index.uploaded);
         while index.uploaded != index.end {
             self.upload_object(&store, &mut index).await?;
@@ -125,6 +101,12 @@ impl Shipper {
         });
         if may_have_hole {
             self.upkeep_due.notify_one();
+        }
+        if order.is_some() {
+            // The setting may be left in a file that is copied along with the databases.
+            let mut latest = self.index().await;
+            latest.obeyed = order;
+            self.save(&latest).await;
         }
         self.trim().await;
         // The next save is soon enough for this.
@@ -146,9 +128,8 @@ impl Shipper {
                 if !frames.is_empty() {
                     break;
                 }
-                let (mut latest, reason) = (self.index().await, "a frame on the workers is damaged");
-                (latest.uploaded, latest.backlog_bytes) = (latest.end, 0);
-                self.end_run(&mut latest, reason).await;
+                let reason = "a frame on the workers is damaged";
+                self.give_up_backlog(&mut *self.index().await, reason).await;
                 bail!(reason);
             };
             (index.uploaded, index.uploaded_until, size) = (frame.end, frame.until, size + frame.bytes.len());

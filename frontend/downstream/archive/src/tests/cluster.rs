@@ -8,12 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tercet_common::value::{List, Open};
 use tercet_common::{Content, Database, Key, RowId, UnixMillis, Value};
 use tercet_core::op::{OpError, ReadLevel};
 use tercet_core::transactions::record::{Position, Redo};
 use tercet_core::transactions::tap::{Taken, Tapped, TappedChange};
+use tercet_home::{Claimant, Denial, Record};
 use tercet_scheduler::Step;
 use tokio::sync::Notify;
 
@@ -52,6 +54,8 @@ pub(super) struct State {
     pub(super) are_disks_short: bool,
     /// A key whose partition has no quorum.
     pub(super) unreadable: Option<Key>,
+    /// The record of the store's home and the setting `replace-original`. Release 0.8.0 has neither.
+    pub(super) home: Option<(Record, Option<u64>)>,
 }
 
 impl State {
@@ -139,6 +143,13 @@ impl Source for Mutex<State> {
         let first = self.lock().first_shard.clone();
         let first = first.filter(|_| key.partition() == tercet_common::PartitionId::MIN);
         Box::pin(async move { first.as_deref().unwrap_or(self).get(key).await })
+    }
+
+    fn claimant(&self) -> BoxFuture<'_, Result<Option<Claimant>, Denial>> {
+        let state = self.lock();
+        let claimant =
+            |(record, setting)| Claimant { record: Arc::new(record), setting, now: UnixMillis(state.now) };
+        Box::pin(ready(Ok(state.home.clone().map(claimant))))
     }
 
     fn put(&self, key: Key, content: Content) -> Answer<'_, ()> {

@@ -2,6 +2,7 @@
 //! with the keys that the cluster had then.
 
 mod cluster;
+mod copies;
 mod remedies;
 mod s3;
 mod server;

@@ -236,6 +236,11 @@ impl Renumbered {
     pub fn inspect(&self) -> Option<Arc<dyn Inspect>> {
         self.stored.admin.inspect()
     }
+
+    /// See [`Admin::claim_snapshot_dir`](crate::engine::Admin::claim_snapshot_dir).
+    pub async fn claim_snapshot_dir(&self) -> std::io::Result<()> {
+        self.stored.admin.claim_snapshot_dir().await
+    }
 }
 
 struct RenumberedLocks {

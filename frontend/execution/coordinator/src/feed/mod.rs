@@ -10,7 +10,7 @@
 //!   event is the result of an ordinary read. Journals hold no values, so changes to one key that
 //!   follow each other closely become one event.
 //! - **If the journals cannot tell** what has changed, the feed reports [`Event::Reset`] and then
-//!   every key there is.
+//!   every key there is. So it does if the client has seen commits that a restore or a failover has lost.
 //!
 //! Journals know nothing of shards. A feed reads them over the links of any one shard, and asks the others
 //! for their keys. All feeds of a frontend [share](rounds) those reads.
@@ -31,6 +31,7 @@ use tercet_ring::quorum::majority;
 use tercet_ring::{Member, RingConfig};
 
 pub use self::cursor::Cursor;
+use self::cursor::Mark;
 use self::journals::Journals;
 pub use self::rounds::Rounds;
 use self::rounds::{Positions, Sharer};
@@ -76,6 +77,8 @@ pub struct Feed {
     filter: KeyFilter,
     /// The position in the journals that the feed will have reached once `unread` and `snapshot` are done.
     cursor: Cursor,
+    /// Whether `cursor` comes from the client, and has yet to be compared with the journals' history.
+    is_resuming: bool,
     unread: Vec<Key>,
     /// The position at which the listing of all keys after a reset continues. `None` unless such a listing is
     /// under way.
@@ -99,6 +102,7 @@ impl Feed {
         let ring = workers.ring().ok_or(OpError::STARTING)?;
         Ok(Self {
             checkpoint_due: from.is_none(),
+            is_resuming: from.is_some(),
             cursor: match from {
                 Some(cursor) => cursor,
                 None => present(&*workers, &ring).await?,
@@ -132,10 +136,19 @@ impl Feed {
             self.snapshot = page.next;
             return Ok(Vec::new());
         }
+        let ring = self.workers.ring().ok_or(OpError::STARTING)?;
         if std::mem::take(&mut self.checkpoint_due) {
+            let workers = &*self.workers;
+            let present = |worker: &Member| {
+                Some(Mark::new(worker, workers.boot(worker)?, workers.journal_end(worker)?))
+            };
+            self.cursor.renew_marks(&ring, present);
             return Ok(vec![Event::Checkpoint(self.cursor.clone())]);
         }
-        let ring = self.workers.ring().ok_or(OpError::STARTING)?;
+        if self.is_resuming && self.has_seen_lost_commits(&ring).await? {
+            self.cursor = Cursor::default();
+        }
+        self.is_resuming = false;
         if self.cursor.is_covered_by(&ring) && self.read_journals(&ring).await? {
             return Ok(Vec::new());
         }
@@ -145,6 +158,19 @@ impl Feed {
         (self.checkpoint_due, self.is_idle) = (true, true);
         self.reported.clear();
         Ok(vec![Event::Reset])
+    }
+
+    /// Whether the cursor was given out after commits that the workers do not have, as before a restore or by another copy
+    /// of the store.
+    async fn has_seen_lost_commits(&self, ring: &RingConfig) -> Result<bool, OpError> {
+        for worker in &ring.members {
+            if let Some(mark) = self.cursor.mark(worker)
+                && !mark.is_within(&self.workers.boots(worker).await?)
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     async fn read_keys(&mut self) -> Result<Vec<Event>, OpError> {

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tercet_commands::Random;
+use tercet_common::home::Boot;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::sync::Changes;
 use tercet_common::{Content, Database, Epoch, VectorClock, WorkerId};
@@ -30,8 +31,9 @@ struct Workers {
     logged: Mutex<Option<Key>>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Disk {
+    boots: Vec<Boot>,
     /// The keys in the worker's journal, in order. `None` stands for a flush.
     journal: Vec<Option<Key>>,
     pruned: u64,
@@ -76,6 +78,13 @@ impl Workers {
         }
     }
 
+    /// Restarts all workers.
+    fn boot_all(&self, generation: u64) {
+        for disk in self.disks.lock().iter_mut() {
+            disk.boots.push(Boot { generation, opened_seq: disk.journal.len() as u64 });
+        }
+    }
+
     fn ask<T>(&self, worker: &Member, answer: impl FnOnce(&Disk) -> T) -> Option<T> {
         let disk = &self.disks.lock()[worker.uuid.parse::<usize>().unwrap()];
         (!disk.is_down).then(|| answer(disk))
@@ -93,6 +102,15 @@ impl Inspect for Workers {
 
     fn answered_end(&self, worker: &Member) -> Option<u64> {
         self.journal_end(worker)
+    }
+
+    fn boot(&self, worker: &Member) -> Option<Boot> {
+        self.ask(worker, |disk| disk.boots.last().copied())?
+    }
+
+    fn boots<'a>(&'a self, worker: &'a Member) -> BoxFuture<'a, Result<Vec<Boot>, OpError>> {
+        let boots = self.disks.lock()[worker.uuid.parse::<usize>().unwrap()].boots.clone();
+        Box::pin(std::future::ready(Ok(boots)))
     }
 
     fn unapplied(&self) -> BoxFuture<'_, Result<Vec<LoggedKey>, OpError>> {
@@ -242,6 +260,59 @@ async fn a_feed_is_reset_if_all_replicas_may_have_left_since_it_caught_up() {
         mirror.catch_up(&mut feed).await;
         assert_eq!(mirror.resets, resets);
     }
+}
+
+#[tokio::test]
+async fn a_resumed_feed_is_reset_exactly_if_it_has_seen_commits_that_are_lost() {
+    for case in 0..16 {
+        let [restarts_before, is_restored, writes_past, restarts_after] =
+            [1, 2, 4, 8].map(|bit| case & bit != 0);
+        let (workers, mut mirror) = (Workers::new(), Mirror::default());
+        workers.boot_all(1);
+        let backup = workers.disks.lock().clone();
+        if restarts_before {
+            workers.boot_all(2);
+        }
+        let mut feed = workers.feed(None).await;
+        workers.write(key("k"), Some(1)).await;
+        mirror.catch_up(&mut feed).await;
+        if is_restored {
+            *workers.disks.lock() = backup;
+        }
+        workers.boot_all(3);
+        for nth in 0..if writes_past { 5 } else { 0 } {
+            workers.write(key("k-later"), Some(nth)).await;
+        }
+        if restarts_after {
+            workers.boot_all(4);
+        }
+        for _ in 0..2 {
+            mirror.catch_up(&mut workers.feed(Some(mirror.cursor.clone())).await).await;
+            assert_eq!(mirror.resets, usize::from(is_restored), "case {case}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_lost_value_that_an_event_has_shown_ahead_of_the_cursor_resets_the_feed() {
+    let (workers, mut mirror) = (Workers::new(), Mirror::default());
+    workers.boot_all(1);
+    let mut feed = workers.feed(None).await;
+    mirror.catch_up(&mut feed).await;
+    workers.write(key("k"), Some(1)).await;
+    let backup = workers.disks.lock().clone();
+    // The feed reads the journals before the second write, and the key after it.
+    mirror.step(&mut feed).await;
+    workers.write(key("k"), Some(2)).await;
+    for _ in 0..2 {
+        mirror.step(&mut feed).await;
+    }
+    assert_eq!(mirror.values[&key("k")], 2);
+    drop(feed);
+    *workers.disks.lock() = backup;
+    workers.boot_all(2);
+    mirror.catch_up(&mut workers.feed(Some(mirror.cursor.clone())).await).await;
+    assert_eq!(mirror.resets, 1);
 }
 
 #[tokio::test]

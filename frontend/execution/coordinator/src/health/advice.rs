@@ -90,6 +90,11 @@ pub(super) fn of(name: Name) -> (Severity, &'static str) {
             Critical,
             "drop an index, delete the damaged key, or raise `search-memory-bytes` if the frontends have the memory",
         ),
+        Name::NotTheOriginal => (
+            Problem,
+            "give a copy its own location or `off`; `replace-original` locks the original out, so use it only if that \
+             is gone for good",
+        ),
         Name::ArchiveBehind => {
             (Problem, "run `tercet doctor frontend` with its settings; clients are not affected")
         }

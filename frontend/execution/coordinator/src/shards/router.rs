@@ -252,6 +252,10 @@ impl Admin for Router {
         self.admin().inspect()
     }
 
+    fn claim_snapshot_dir(&self) -> BoxFuture<'static, std::io::Result<()>> {
+        self.admin().claim_snapshot_dir()
+    }
+
     fn copied(&self, timeout: Option<Duration>) -> BoxFuture<'static, bool> {
         let map = self.shards.map();
         let each = join_all(map.own().map(|(_, shard)| {

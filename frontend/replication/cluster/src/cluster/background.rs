@@ -53,6 +53,7 @@ pub fn run<'a>(
             cluster.damaged.watch(context, pages.pager(), coordinator),
             later,
             cluster.run_upkeep(),
+            cluster.home.run(),
             health::follow_disks(&cluster.membership, || cluster.refresh()),
         );
     })
@@ -62,6 +63,6 @@ impl Cluster {
     /// Recovers the transaction log and runs transactions, for as long as it is polled. The cluster
     /// must have formed.
     pub(crate) async fn run_transactions(&self) {
-        self.transactor.run(|awaited| self.archive.hurry(awaited)).await;
+        self.transactor.run(|awaited| self.archive.hurry(awaited), self.home.settle()).await;
     }
 }

@@ -204,6 +204,11 @@ impl Admin for ClusterEngine {
         Some(self.0.inspector.clone())
     }
 
+    fn claim_snapshot_dir(&self) -> BoxFuture<'static, std::io::Result<()>> {
+        let home = self.0.home.clone();
+        Box::pin(async move { home.claim_snapshot_dir().await })
+    }
+
     /// Waits until every replica has all writes that were accepted before the call. Returns `false`
     /// if `timeout` passes first, or the cluster has not formed.
     fn copied(&self, timeout: Option<Duration>) -> BoxFuture<'static, bool> {

@@ -13,8 +13,8 @@ use tercet_membership::{Health, MembersView, Standing, WorkerView};
 use tercet_monitoring::jobs::JobStatus;
 use tercet_monitoring::symptom::Symptom;
 use tercet_retry::breaker::BreakerState;
-use tercet_ring::Member;
 use tercet_ring::ring_config::Assignment;
+use tercet_ring::{ClusterIdentity, Member};
 
 use super::Cluster;
 use crate::roster::RingState;
@@ -80,6 +80,7 @@ impl Cluster {
             }
         }
         let config = ring.as_ref().map(|ring| &ring.config);
+        let identity = self.home.identity().map(ClusterIdentity).or_else(|| config?.identity);
         let (ring_status, healing) = self.healing.progress.status();
         let stall = self.traffic.is_stalled().then(|| {
             format!(
@@ -91,7 +92,7 @@ impl Cluster {
         obstacles.extend(ring.iter().flat_map(|ring| start_obstacles(self, ring)));
         ClusterStatus {
             cluster_id: self.config.cluster_id.clone(),
-            identity: config.and_then(|config| Some(config.identity?.to_string())),
+            identity: identity.map(|identity| identity.to_string()),
             refused_workers: self.membership.refused_workers(),
             ready: context.readiness.is_serving() && survey.partitions.unavailable == 0 && stall.is_none(),
             stalls: stall.into_iter().collect(),

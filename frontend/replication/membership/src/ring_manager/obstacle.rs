@@ -42,12 +42,17 @@ impl RingManager {
         let Some(config) = awaited.or(self.proposer.decided()) else { return self.unclaimed_rows() };
         if let [only] = config.voting_members().collect::<Vec<_>>()[..]
             && awaited.is_some()
-            && self.first.index_of(&only.id).is_none()
         {
-            return Some(format!(
-                "the stored cluster consists of {} alone, which the setting `workers` has to name",
-                only.id
-            ));
+            let id = &only.id;
+            return Some(match self.first.index_of(id) {
+                None => format!(
+                    "the stored cluster consists of {id} alone, which the setting `workers` has to name"
+                ),
+                Some(_) => format!(
+                    "the stored cluster consists of {id} alone, which may have been restored from before the cluster \
+                     grew; start the other workers in the setting `workers`, with empty databases if they are new"
+                ),
+            });
         }
         self.lost_voters(config).or_else(|| self.lost_replicas(config)).or_else(|| self.earlier_rows(config))
     }

@@ -128,13 +128,7 @@ impl RingManager {
     /// voters has registered.
     fn choose_cluster(&mut self, now: Duration) {
         let may_serve = |config: &&Arc<RingConfig>| match config.voting_members().collect::<Vec<_>>()[..] {
-            // One machine is a majority of itself, so the other workers get time to bring a larger one.
-            [only] => {
-                let agrees =
-                    |member: &Member| self.known.get(&member.id).is_some_and(|known| known.fits(config));
-                self.first.index_of(&only.id).is_some()
-                    && (self.first.has_majority(agrees) || now >= self.waits.witness)
-            }
+            [only] => self.first.index_of(&only.id).is_some() && self.may_serve_alone(config, now),
             ref voters => self.present(config).count() >= majority(voters.len()),
         };
         // The oldest configuration of the cluster will do. A worker that is ahead of it has to be vetted.
@@ -149,6 +143,24 @@ impl RingManager {
             self.known.values().for_each(|known| self.proposer.trust(&known.voter, false, now));
             self.unjudged = true;
         }
+    }
+
+    /// Whether a configuration with a single voter may be served.
+    ///
+    /// One machine is a majority of itself. But its database may have been restored to the time before the cluster grew,
+    /// and only the other listed workers can tell. Waiting for some time would prove nothing, unless an operator has
+    /// given them up with `tercet recover`.
+    fn may_serve_alone(&self, config: &RingConfig, now: Duration) -> bool {
+        let listed = |member: &Member| self.known.get(&member.id);
+        let agrees = |member: &Member| listed(member).is_some_and(|known| known.fits(config));
+        let is_outdated =
+            self.first.members.iter().filter_map(listed).filter_map(Known::decided).any(|theirs| {
+                theirs.is_same_cluster(config)
+                    && theirs.epoch > config.epoch
+                    && theirs.voting_members().count() > 1
+            });
+        let is_recovered = config.identity.is_some_and(ClusterIdentity::is_recovered);
+        !is_outdated && (self.first.has_majority(agrees) || is_recovered && now >= self.waits.witness)
     }
 
     /// Returns the decided configurations that the registered workers have stored, from which the cluster to serve is
@@ -228,6 +240,8 @@ impl RingManager {
         let is_alone_ahead = number > ours.epoch
             && !ours.has_majority(|member| member.id == *worker.id())
             && !self.known.iter().any(|(id, other)| id != worker.id() && other.has_gone_past(ours));
+        // A database from before the growth gets ahead without any vote, if `tercet serve` runs on it.
+        let has_run_alone = is_alone_ahead && known.decided().is_some_and(|own| own.members.len() == 1);
         // An accused voter that does not serve yet may have been restored, and this may be its only witness.
         let objects = |member: &Member| {
             voter(member).is_some_and(|it| {
@@ -250,7 +264,7 @@ impl RingManager {
                 Err(Foreign::Diverged)
             }
             // A voter that does not answer may have voted or restarted.
-            Some((since, _)) if now >= since + self.waits.witness / DOUBT_SHARE => Ok(true),
+            Some((since, _)) if now >= since + self.waits.witness / DOUBT_SHARE && !has_run_alone => Ok(true),
             _ => {
                 let (since, call) = doubted.unwrap_or((now, self.last_call));
                 let unread = self.known.values().filter(|known| known.last_read <= call);

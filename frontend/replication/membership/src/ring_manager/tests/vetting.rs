@@ -300,13 +300,42 @@ fn one_witness_stops_two_restored_workers_but_changes_nothing_of_them() {
 }
 
 #[test]
-fn a_cluster_of_one_worker_waits_for_the_others_in_the_settings() {
-    let mut rig = Rig::new(&THREE);
-    rig.switch_on("w1", foreign(THEIRS, &["w1"]));
-    for (now, ring) in [(5_999, None), (6_000, Some((40, THEIRS)))] {
-        rig.now = ms(now);
+fn a_cluster_of_one_worker_waits_for_a_second_listed_one_unless_it_was_recovered() {
+    for identity in [THEIRS, Some(ClusterIdentity::recovered(2))] {
+        let (mut rig, served) = (Rig::new(&THREE), Some((40, identity)));
+        rig.switch_on("w1", foreign(identity, &["w1"]));
+        for (now, ring) in [(5_999, None), (600_000, served.filter(|_| identity != THEIRS))] {
+            rig.now = ms(now);
+            rig.settle();
+            assert_eq!(rig.ring(), ring);
+            assert!(
+                ring.is_some() || rig.ring_manager.obstacle().unwrap().contains("start the other workers")
+            );
+        }
+        rig.switch_on("w2", RegisterState::default());
         rig.settle();
-        assert_eq!(rig.ring(), ring);
+        assert_eq!(rig.ring(), served);
+    }
+}
+
+#[test]
+fn a_first_worker_from_before_the_growth_never_outvotes_the_others() {
+    // The configuration is ahead if `tercet serve` has run on the restored database.
+    for (alone, is_still_member) in [(3, true), (3, false), (70, true)] {
+        let mut rig = Rig::new(&THREE);
+        let (mut restored, mut grown) = (foreign(THEIRS, &["w1"]), foreign(THEIRS, &THREE));
+        Arc::make_mut(restored.decided.as_mut().unwrap()).epoch = Epoch(alone);
+        if !is_still_member {
+            Arc::make_mut(grown.decided.as_mut().unwrap()).members[0].uuid = "renewed".to_owned();
+        }
+        for (worker, register) in [("w1", restored), ("w2", grown.clone()), ("w3", grown)] {
+            rig.switch_on(worker, register);
+            for _ in 0..2 {
+                rig.wait();
+                assert!(rig.ring().is_none_or(|(number, _)| number == 40), "{alone} beside {worker}");
+            }
+        }
+        assert_eq!(rig.ring(), Some((40, THEIRS)));
     }
 }
 
