@@ -19,7 +19,7 @@ use crate::role::{FrontendArgs, WorkerArgs};
 use crate::settings::up::UpArgs;
 use crate::settings::{Environment, ProcessEnvironment};
 use crate::status::StatusArgs;
-use crate::{doctor, failover, logs, manual, options, scrub, settings, shards, tips, top};
+use crate::{doctor, failover, logs, manual, options, scrub, secrecy, settings, shards, tips, top};
 
 #[derive(Debug, Parser)]
 #[command(
@@ -272,6 +272,11 @@ fn with_defaults(command: clap::Command, defaults: &BTreeMap<&str, String>) -> c
 /// Prints an error of the command line, and exits. A host name that does not resolve gets the exit code of a
 /// failure instead of a usage error, so that a supervisor starts `tercet up` again.
 fn exit_for(error: &clap::Error) -> ! {
+    let (text, shown) = (error.to_string(), secrecy::without_secrets(error.to_string()));
+    if error.use_stderr() && shown != text {
+        eprint!("{shown}");
+        std::process::exit(error.exit_code());
+    }
     if let Some(ListenError::Unresolved { .. }) =
         std::error::Error::source(error).and_then(|it| it.downcast_ref())
     {

@@ -10,6 +10,7 @@ use tercet_coordinator::status::ClusterStatus;
 use tercet_tls::Tls;
 
 use crate::http;
+use crate::secrecy::may_hold_password;
 
 /// Selects the frontend to talk to.
 #[derive(clap::Args, Debug)]
@@ -65,6 +66,10 @@ impl Frontend {
         anyhow::ensure!(
             !at.rest.as_ref().is_some_and(|url| url.contains(['?', '#'])),
             "--rest takes an address without `?` or `#`, such as http://127.0.0.1:8080"
+        );
+        anyhow::ensure!(
+            !at.rest.as_deref().is_some_and(may_hold_password),
+            "--rest takes an address without a login, such as http://127.0.0.1:8080: use --user and TERCET_PASSWORD"
         );
         let running = local.as_ref().and_then(DataDir::running);
         let tls = at.tls.load(running.as_ref().and_then(|running| running.tls.clone()))?;

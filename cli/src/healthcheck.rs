@@ -32,7 +32,7 @@ pub(crate) async fn run(args: &HealthcheckArgs) -> anyhow::Result<ExitCode> {
     // The body goes to the container's health log, which keeps a few kilobytes.
     eprintln!(
         "{} answered {status}: {}",
-        args.url,
+        crate::secrecy::without_secrets(args.url.clone()),
         String::from_utf8_lossy(&body[..body.len().min(1024)]).trim()
     );
     Ok(ExitCode::from(tercet_cli::exit::FAILED))

@@ -70,6 +70,7 @@ mod recover;
 mod role;
 mod rollout;
 mod scrub;
+mod secrecy;
 mod serve;
 mod settings;
 mod shards;
@@ -98,7 +99,7 @@ pub fn run() -> ExitCode {
     output::set_json(cli.json);
     let command = cli.command.unwrap_or_else(|| Command::Up(Box::new(cli::default_up())));
     execute(command).unwrap_or_else(|error| {
-        eprintln!("tercet: {error:#}");
+        eprintln!("tercet: {}", secrecy::without_secrets(format!("{error:#}")));
         let is_refused = matches!(error.downcast_ref(), Some(tercet_frontend::StartError::LeftOut(_)))
             || error.is::<tercet_serve::Refusal>();
         let code = if error.is::<Unreached>() || is_refused { UNUSABLE } else { FAILED };

@@ -12,6 +12,7 @@ use tercet_coordinator::status::{ClusterStatus, Health};
 
 use crate::frontend::{Frontend, FrontendAt};
 use crate::node::{self, Trouble};
+use crate::secrecy::without_secrets;
 
 /// No line of the output is longer than this many columns, unless a single word is.
 const WIDTH: usize = 100;
@@ -34,7 +35,7 @@ pub(crate) fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
             Ok(tercet_cli::exit::of(status.ready))
         }
         Err(error) => {
-            eprintln!("tercet: {error:#}{}", missing(&args.frontend));
+            eprintln!("tercet: {}{}", without_secrets(format!("{error:#}")), missing(&args.frontend));
             Ok(ExitCode::from(tercet_cli::exit::UNUSABLE))
         }
     }

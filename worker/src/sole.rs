@@ -101,6 +101,8 @@ pub enum Waiting {
     Lock { holder: String, note: Option<String>, login: Login },
     /// The database cannot be used at present, for this reason.
     Database(String),
+    /// The login at the database is refused, for this reason.
+    Login(String),
 }
 
 impl fmt::Display for Waiting {
@@ -109,7 +111,7 @@ impl fmt::Display for Waiting {
             Self::Lock { holder, .. } => {
                 write!(f, "standing by, since another process serves this database{holder}")
             }
-            Self::Database(reason) => write!(f, "waiting for the database: {reason}"),
+            Self::Database(reason) | Self::Login(reason) => write!(f, "waiting for the database: {reason}"),
         }
     }
 }
@@ -213,7 +215,7 @@ impl Sole {
             if last.as_ref().is_none_or(|last| last.to_string() != waiting.to_string()) {
                 match waiting {
                     Waiting::Lock { .. } => info!("{waiting}"),
-                    Waiting::Database(_) => warn!("{waiting}"),
+                    Waiting::Database(_) | Waiting::Login(_) => warn!("{waiting}"),
                 }
             }
             if last.as_ref() != Some(&waiting) {
@@ -227,6 +229,9 @@ impl Sole {
                 Err(Setback::Store(StoreError::Broken(cause))) => return Err(RunError::Damaged(cause.text)),
                 Err(Setback::Store(error @ StoreError::Refused(_))) if !self.was_accepted => {
                     return Err(error.into());
+                }
+                Err(Setback::Store(error)) if error.is_refused_login() => {
+                    report(Waiting::Login(error.to_string()))
                 }
                 Err(Setback::Store(error)) => report(Waiting::Database(error.to_string())),
             }

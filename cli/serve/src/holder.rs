@@ -29,6 +29,8 @@ pub(super) struct View {
     pub(super) is_silent: bool,
     /// Whether this process cannot use the database at present, and so could not take over.
     pub(super) lacks_database: bool,
+    /// Whether that is because its login is refused.
+    pub(super) is_login_refused: bool,
 }
 
 /// The serving process.

@@ -11,6 +11,7 @@ mod note;
 mod pipe;
 mod predecessors;
 mod standby;
+mod unix_socket;
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -39,6 +40,7 @@ pub use self::note::Refusal;
 use self::note::{Environment, HolderSettings, Note};
 use self::predecessors::Predecessors;
 use self::standby::Standby;
+use self::unix_socket::SocketPlace;
 
 /// The name of the worker's threads. It has its own, so that no command delays a commit or the lock's connection.
 pub const WORKER_THREAD: &str = "worker";
@@ -65,9 +67,10 @@ pub struct Settings {
 /// The facts about this process that decide whether and how it may serve a store.
 struct Own {
     config: Config,
-    environment: Environment,
+    worker: tercet_worker::Config,
     dates: SettingDates,
     predecessors: Predecessors,
+    socket_place: SocketPlace,
 }
 
 /// Waits for the database's lock, and serves while it is held. Returns what the next life must know, or `None` if the
@@ -78,7 +81,7 @@ pub async fn live(
     earlier: Option<EarlierLife>,
     shutdown: &CancellationToken,
 ) -> anyhow::Result<Option<EarlierLife>> {
-    let Settings { frontend: mut config, mut worker, beacon, bytes_max, metrics, announce } = settings;
+    let Settings { frontend: mut config, worker, beacon, bytes_max, metrics, announce } = settings;
     earlier.iter().for_each(|earlier| earlier.keep_ports(&mut config));
     let listeners = ClientListeners::open(&mut config).await?;
     let (_thread, runtime) = RuntimeThread::start(WORKER_THREAD).context("starting the worker's thread")?;
@@ -87,11 +90,8 @@ pub async fn live(
         opened.with_context(|| format!("the listener {beacon} cannot be opened (setting `listen`)"))?;
     earlier.iter().filter_map(EarlierLife::position).for_each(|position| sole.resume(position));
     let mut own = Own {
-        environment: Environment {
-            cluster_id: worker.cluster_id.clone(),
-            worker_id: worker.id.to_string(),
-            search_path: sole.search_path(),
-        },
+        worker,
+        socket_place: SocketPlace::default(),
         dates: earlier.as_ref().map_or_else(|| SettingDates::now(&config), |it| it.dates(&config)),
         predecessors: earlier.map_or_default(|earlier| earlier.predecessors),
         config,
@@ -100,12 +100,23 @@ pub async fn live(
         return Ok(None);
     };
 
-    let Own { config, environment, dates, predecessors } = own;
+    let Own { config, mut worker, dates, predecessors, socket_place } = own;
+    let environment = Environment::new(&worker, sole.login());
     let last_note = sole.last_note().and_then(Note::parse);
     last_note.iter().try_for_each(|note| note.check(&environment))?;
-    let kept = last_note.and_then(|note| Some(note.settings?.bytes_max));
-    let bytes_max = limit(&sole, bytes_max, kept, &predecessors);
-    let settings = HolderSettings { environment, bytes_max, terms: Default::default(), salt: beacon.salt };
+    let kept = last_note.and_then(|note| Some(note.settings?.bytes_in_force));
+    let (bytes_max, bytes_in_force) = limits(bytes_max, kept, &predecessors);
+    sole.set_bytes_max(bytes_in_force);
+    let (unix_socket, salt) = (config.unix_socket.clone(), beacon.salt);
+    let settings = HolderSettings {
+        environment,
+        bytes_max,
+        bytes_in_force,
+        terms: Default::default(),
+        unix_socket,
+        salt,
+    };
+    socket_place.clear(&config);
 
     let closing = shutdown.child_token();
     let succession =
@@ -130,10 +141,10 @@ pub async fn live(
     served.map(|()| ended_at(position))
 }
 
-/// Puts the limit on the schema's bytes into force, and returns the value that the store keeps from now on. That is the
-/// `given` one, or else the one that it has `kept`. The higher limit of a predecessor applies instead, since a standby with
-/// a wrong value would refuse writes or evict keys.
-fn limit(sole: &Sole, given: Option<u64>, kept: Option<u64>, predecessors: &Predecessors) -> u64 {
+/// Returns this process's limit on the schema's bytes, and the one that applies. The first is the `given` one, or else the
+/// one that the store has `kept`. The higher limit of a predecessor applies instead, since a standby with a wrong value
+/// would refuse writes or evict keys.
+fn limits(given: Option<u64>, kept: Option<u64>, predecessors: &Predecessors) -> (u64, u64) {
     let own = given.or(kept).unwrap_or(BYTES_MAX_DEFAULT);
     if given.is_none() && own != BYTES_MAX_DEFAULT {
         tracing::info!(
@@ -149,8 +160,7 @@ fn limit(sole: &Sole, given: Option<u64>, kept: Option<u64>, predecessors: &Pred
             "the process that served before had a higher `database-bytes-max`, which applies until a restart"
         );
     }
-    sole.set_bytes_max(higher.unwrap_or(own));
-    own
+    (own, higher.unwrap_or(own))
 }
 
 /// Runs `work` on the worker's thread. Dropping the future ends the work.
@@ -170,17 +180,21 @@ async fn stand_by(
     announce: fn(&str, &Config),
     shutdown: &CancellationToken,
 ) -> anyhow::Result<Option<Sole>> {
-    let Own { config, environment, dates, predecessors } = own;
+    let Own { config, worker, dates, predecessors, socket_place } = own;
     let ((tell, notes), view) = (watch::channel(None), watch::Sender::<View>::default());
     let pauses = Arc::<Pauses>::default();
     let standby = Standby::new(config, view.subscribe(), pauses.clone());
-    let of_database = view.clone();
+    let (of_database, worker) = (view.clone(), worker.clone());
     let locked = on(runtime, async move {
         let hear = |why: &Waiting| {
             // While this process cannot reach the database, the holder may still do so. So the last note stays.
-            of_database.send_modify(|view| view.lacks_database = !matches!(why, Waiting::Lock { .. }));
-            if let Waiting::Lock { note, .. } = why {
-                tell.send_replace(note.as_deref().and_then(Note::parse));
+            of_database.send_modify(|view| {
+                view.lacks_database = !matches!(why, Waiting::Lock { .. });
+                view.is_login_refused = matches!(why, Waiting::Login(_));
+            });
+            if let Waiting::Lock { note, login, .. } = why {
+                let note = note.as_deref().and_then(Note::parse);
+                tell.send_replace(note.map(|note| (note, Environment::new(&worker, login))));
             }
         };
         sole.wait_for_lock(hear).await.map(|()| sole)
@@ -191,7 +205,7 @@ async fn stand_by(
         pauses.when_settled(async { announce("standby", config) }).await;
     };
     let attended = async { tokio::join!(standby.attend(listeners), announced) };
-    let follower = Follower { config, environment, dates, predecessors, view: &view, pauses: &pauses };
+    let follower = Follower { config, dates, predecessors, socket_place, view: &view, pauses: &pauses };
     let refusal = tokio::select! {
         locked = locked => return Ok(Some(locked??)),
         refusal = follower.follow(notes) => Some(refusal),
@@ -228,7 +242,7 @@ async fn advertise(
     let _shining = on(
         runtime,
         beacon.shine(move |read_at, is_its_hash| {
-            asked.users().is_some_and(|users| users.cover_password(read_at, is_its_hash))
+            asked.users().is_some_and(|users| users.passwords().cover(read_at, is_its_hash))
         }),
     );
     publish().await;

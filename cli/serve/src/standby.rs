@@ -42,7 +42,10 @@ const PULSE_INTERVAL: Duration = Duration::from_millis(200);
 const KEEPALIVE: Duration = Duration::from_secs(60);
 /// The most bytes of an HTTP request that are looked at. They hold the longest path that is answered here.
 const START_BYTES: usize = 16;
-const LOADING: &str = "-LOADING Tercet is waiting for its database, or for the process that holds it\r\n";
+/// The reasons for not being served. Clients get them before any login, so they name no host, role or database.
+const WAITING: &str = "Tercet is waiting for its database, or for the process that holds it";
+const LOGIN_REFUSED: &str =
+    "Tercet is waiting for its database, because the login there is refused; its log says why";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Protocol {
@@ -178,7 +181,8 @@ impl Shared {
         let tls = self.tls.clone().filter(|_| !start.starts_with(b"GET "));
         let answered = async {
             let Some(stream) = tercet_tls::handshake(client, remote, tls).await else { return Ok(()) };
-            answer(stream, protocol, is_ready).await
+            answer(stream, protocol, is_ready, if view.is_login_refused { LOGIN_REFUSED } else { WAITING })
+                .await
         };
         timeout(TIMEOUT, answered).await?
     }
@@ -241,14 +245,14 @@ fn is_get(start: &[u8], path: &str) -> bool {
 }
 
 /// Gives a client that is not forwarded its one answer, and closes the connection.
-async fn answer<S>(mut stream: S, protocol: Protocol, is_ready: bool) -> io::Result<()>
+async fn answer<S>(mut stream: S, protocol: Protocol, is_ready: bool, reason: &str) -> io::Result<()>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let mut start = [0; START_BYTES];
     let text = match protocol {
-        Protocol::Resp => LOADING.to_owned(),
-        Protocol::Rest => stream.read_exact(&mut start).await.map(|_| response(&start, is_ready))?,
+        Protocol::Resp => format!("-LOADING {reason}\r\n"),
+        Protocol::Rest => stream.read_exact(&mut start).await.map(|_| response(&start, is_ready, reason))?,
     };
     stream.write_all(text.as_bytes()).await?;
     stream.shutdown().await?;
@@ -256,17 +260,17 @@ where
     io::copy(&mut stream, &mut io::sink()).await.map(drop)
 }
 
-fn response(start: &[u8], is_ready: bool) -> String {
+fn response(start: &[u8], is_ready: bool, reason: &str) -> String {
     let (status, body) = if is_get(start, "/healthz") || is_ready && is_get(start, "/readyz") {
-        ("200 OK", "ok\n")
+        ("200 OK", "ok")
     } else if is_get(start, "/metrics") {
-        ("200 OK", "tercet_frontend_active 0\n")
+        ("200 OK", "tercet_frontend_active 0")
     } else {
-        ("503 Service Unavailable", "Tercet is waiting for its database, or for the process that holds it\n")
+        ("503 Service Unavailable", reason)
     };
-    let length = body.len();
+    let length = body.len() + 1;
     format!(
-        "HTTP/1.1 {status}\r\ncontent-type: text/plain\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
+        "HTTP/1.1 {status}\r\ncontent-type: text/plain\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}\n"
     )
 }
 
@@ -277,7 +281,7 @@ mod tests {
 
     #[test]
     fn a_standby_without_a_holder_is_alive_and_serves_nothing() {
-        let status = |start: &str, is_ready| response(start.as_bytes(), is_ready)[9..12].to_owned();
+        let status = |start: &str, is_ready| response(start.as_bytes(), is_ready, WAITING)[9..12].to_owned();
         assert_eq!([status("GET /healthz HTT", false), status("GET /readyz?scop", true)], ["200", "200"]);
         for start in ["GET /readyz HTTP", "GET /healthz/x H", "POST /healthz HT", "GET /v1/kv/a HTT", ""] {
             assert_eq!(status(start, false), "503", "{start}");
@@ -334,7 +338,19 @@ mod tests {
     async fn a_redis_client_is_told_to_retry_only_after_a_vacancy_has_lasted() {
         let (rig, began) = (Rig::start().await, tokio::time::Instant::now());
         let reply = read_to_end(send(rig.config.resp_listen, "").await).await;
-        assert!(reply == LOADING && began.elapsed() >= VACANCY_MAX, "{reply}");
+        assert!(reply == format!("-LOADING {WAITING}\r\n") && began.elapsed() >= VACANCY_MAX, "{reply}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn clients_are_told_that_the_login_at_the_database_is_refused() {
+        let rig = Rig::start().await;
+        rig.view.send_modify(|view| (view.lacks_database, view.is_login_refused) = (true, true));
+        let reply = read_to_end(send(rig.config.resp_listen, "").await).await;
+        assert_eq!(reply, format!("-LOADING {LOGIN_REFUSED}\r\n"));
+        tokio::time::resume();
+        let reply =
+            read_to_end(send(rig.config.rest_listen, "GET /admin/status HTTP/1.1\r\n\r\n").await).await;
+        assert!(reply.starts_with("HTTP/1.1 503") && reply.contains(LOGIN_REFUSED), "{reply}");
     }
 
     #[tokio::test]

@@ -8,6 +8,8 @@ use clap::builder::styling::{AnsiColor, Style};
 use serde::Serialize;
 use tercet_cli::output;
 
+use crate::secrecy::without_secrets;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Level {
@@ -52,7 +54,8 @@ impl Report {
 
     pub(crate) fn add(&mut self, level: Level, subject: &str, finding: impl Display, advice: &str) {
         let advice = if level == Level::Ok { String::new() } else { advice.to_owned() };
-        self.0.push(Finding { level, subject: subject.to_owned(), finding: format!("{finding:#}"), advice });
+        let finding = without_secrets(format!("{finding:#}"));
+        self.0.push(Finding { level, subject: subject.to_owned(), finding, advice });
     }
 
     pub(crate) fn has_problem(&self) -> bool {

@@ -15,7 +15,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use tempfile::TempDir;
 use tercet_cli::datadir::create_dir;
-use tercet_worker::store;
+use tercet_worker::store::{self, WITHOUT_ENVIRONMENT};
 use tokio::net::UnixListener;
 use tokio::process::Command;
 
@@ -115,7 +115,7 @@ fn listen(
             }
         }
     });
-    let connection = format!("host={} port=5432 {login}", dir.path().display());
+    let connection = format!("host={} port=5432 {login} {WITHOUT_ENVIRONMENT}", dir.path().display());
     let gauge: Gauge = Arc::new(move || Box::pin(measure(stat.clone(), MEASURE_TIMEOUT)));
     Ok((dir, Source { name: name.to_owned(), connection, gauge: Some(gauge) }))
 }

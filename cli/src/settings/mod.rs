@@ -36,6 +36,8 @@ use tercet_settings::parse::path;
 pub(crate) use tercet_settings::parse::{shard_count, timeout, yes_no};
 use tercet_settings::{Invalid, Setting, Settings};
 
+use crate::secrecy::may_hold_password;
+
 const FILE_SUFFIX: &str = "-file";
 
 /// The settings that a role accepts.
@@ -325,9 +327,7 @@ impl<'a> Reader<'a> {
         match parse(&text) {
             Ok(value) => return Some(value),
             // A parser's own words may quote the text too.
-            Err(Invalid::Expected(_) | Invalid::Transient(_))
-                if text.contains("://") && text.contains('@') =>
-            {
+            Err(Invalid::Expected(_) | Invalid::Transient(_)) if may_hold_password(&text) => {
                 self.problem(format!("`{key}` takes no URL with a login ({})", self.forms(key)));
             }
             Err(Invalid::Expected(expected)) => {

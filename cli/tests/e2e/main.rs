@@ -45,6 +45,7 @@ mod roles;
 mod scripts;
 mod scrub;
 mod search;
+mod secrecy;
 mod serve;
 mod shards;
 mod shards_archive;

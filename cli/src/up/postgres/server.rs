@@ -14,6 +14,7 @@ use std::process::Stdio;
 use nix::sys::signal::Signal;
 use tercet_cli::datadir::DataDir;
 use tercet_machine::postgres::SUPERUSER;
+use tercet_worker::store::WITHOUT_ENVIRONMENT;
 use tokio::process::Command;
 
 use super::create::scrub;
@@ -74,7 +75,10 @@ impl Server {
 
     /// The worker's connection string.
     pub(in crate::up) fn connection(&self) -> String {
-        format!("host={} port={PORT} user={SUPERUSER} dbname={DATABASE}", quoted(&self.socket_dir))
+        format!(
+            "host={} port={PORT} user={SUPERUSER} dbname={DATABASE} {WITHOUT_ENVIRONMENT}",
+            quoted(&self.socket_dir)
+        )
     }
 
     /// The psql command line for this database.

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio_postgres::Row;
-use tokio_postgres::config::Host;
 
 use super::super::{Login, RingRegister, StoreError};
 use super::columns::unsigned;
@@ -125,15 +124,7 @@ impl PostgresStore {
 
     /// Names the database as `user@host:port/name`, without its password or options.
     pub(crate) fn name(&self) -> String {
-        let config = &self.target.config;
-        let host = match config.get_hosts().first() {
-            Some(Host::Tcp(name)) => name.clone(),
-            Some(Host::Unix(directory)) => directory.display().to_string(),
-            None => String::new(),
-        };
-        let user = config.get_user().map(|user| format!("{user}@")).unwrap_or_default();
-        let port = config.get_ports().first().map(|port| format!(":{port}")).unwrap_or_default();
-        format!("{user}{host}{port}/{}", config.get_dbname().or(config.get_user()).unwrap_or_default())
+        self.target.conninfo().to_string()
     }
 }
 

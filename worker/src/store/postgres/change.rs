@@ -12,7 +12,6 @@
 use std::collections::HashSet;
 use std::sync::LazyLock;
 
-use deadpool_postgres::{Client, Object};
 use tercet_common::{Ballot, Databases, Key, KeyHash};
 use tokio_postgres::Error as DriverError;
 use tokio_postgres::types::ToSql;
@@ -29,6 +28,7 @@ use super::commit::{COMMIT_ROWS, Part, committing, execute, failed, outcomes, to
 use super::connect::within;
 use super::fence::is_not_replaced;
 use super::journal::{InFlight, JournalRow};
+use super::pool::Pooled as Client;
 use super::relog::Relog;
 use super::{new_keys, redo};
 
@@ -163,7 +163,7 @@ async fn run(
             // COMMIT was not sent, so nothing of it can happen. The transaction ends with its
             // connection.
             flight.aborted();
-            drop(Object::take(client));
+            drop(Client::take(client));
             return Err(error);
         }
     };

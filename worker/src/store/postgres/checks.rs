@@ -98,7 +98,7 @@ pub(super) async fn own_backend(client: &Client, target: &Target) -> Result<(), 
 /// Refuses the address of a service's pooler for a sole worker, whose session settings must never reach the
 /// application's connections.
 pub(super) fn address(target: &Target) -> Result<(), StoreError> {
-    match Service::pooling_at(&target.config) {
+    match Service::pooling_at(&target.conninfo().endpoints[0]) {
         Some(service) if target.is_sole => refuse_pooler(Some(service)),
         _ => Ok(()),
     }

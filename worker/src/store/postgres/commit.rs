@@ -14,7 +14,6 @@ use std::pin::pin;
 use std::sync::LazyLock;
 use std::time::Instant;
 
-use deadpool_postgres::{Client, Object};
 use tercet_common::Ballot;
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Statement, ToStatement};
@@ -32,6 +31,7 @@ use super::connect::within;
 use super::error::{is_clean_abort, statement_error};
 use super::fence::is_not_replaced;
 use super::journal::{InFlight, JournalRow};
+use super::pool::Pooled as Client;
 use super::{Session, limit};
 
 /// A part of a statement that commits: a statement with parameters of its own, from `$1` on.
@@ -361,7 +361,7 @@ pub(super) async fn execute_or_reopen(
         Ok(rows) => Ok((rows, client)),
         Err(Failure::Aborted(error)) => Err(error),
         Err(Failure::Unknown(error)) => {
-            drop(Object::take(client));
+            drop(Client::take(client));
             Err(error)
         }
     }
@@ -399,7 +399,7 @@ pub(super) fn failed(client: Client, flight: InFlight<'_>, failure: Failure) -> 
             CommitOutcome::Aborted(error)
         }
         Failure::Unknown(error) => {
-            drop(Object::take(client));
+            drop(Client::take(client));
             CommitOutcome::Unknown(error)
         }
     }

@@ -1,29 +1,22 @@
 //! Connecting, and session settings.
 
-use std::borrow::Cow;
-use std::fs::File;
-use std::path::{Path, PathBuf};
-use std::sync::Once;
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::OptionFuture;
 use metrics::Gauge;
-use tercet_settings::text;
-use tercet_tls::Tls;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio_postgres::config::SslMode;
-use tokio_postgres::error::SqlState;
-use tokio_postgres::{AsyncMessage, Client, Connection, Error, NoTls, SimpleQueryMessage};
-use tokio_postgres_rustls::MakeRustlsConnect;
+use tokio_postgres::{AsyncMessage, Client, Error, SimpleQueryMessage};
 
 use super::super::StoreError;
 use super::REPAIRS_MAX;
-use super::conninfo::{self, KEEPALIVE_IDLE_SECS, KEEPALIVE_INTERVAL_SECS, KEEPALIVE_RETRIES};
-use super::error::{describe, is_tls_failure, login_error, statement_error};
-use super::socket::Socket;
+use super::conninfo::{
+    Conninfo, Environment, KEEPALIVE_IDLE_SECS, KEEPALIVE_INTERVAL_SECS, KEEPALIVE_RETRIES,
+};
+use super::dial::{Connection, Dialer};
+use super::error::statement_error;
 use crate::Config;
 
 /// The first word of the `application_name` of every worker's connection, which is usually
@@ -39,7 +32,6 @@ const SOLE_READERS: usize = 2;
 /// The silence after which PostgreSQL ends a sole worker's control connection, and so frees the lock. Keepalives would
 /// not do, since the kernel answers them for a paused process. The worker gives a silent server up after the same time.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(10);
-const PASSWORD_BYTES_MAX: u64 = 1024 * 1024;
 
 /// The session settings that are the same for every connection. `worker/SCHEMA.md` gives the reasons.
 const FIXED_SETTINGS: &[(&str, &str)] = &[
@@ -78,12 +70,10 @@ const FIXED_SETTINGS: &[(&str, &str)] = &[
 const COMPRESS_LOG: &str = "DO $$ BEGIN SET wal_compression = lz4; EXCEPTION WHEN OTHERS THEN END $$";
 
 /// How to reach the database, and how long to wait for it.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(super) struct Target {
-    pub(super) config: tokio_postgres::Config,
-    tls: Option<Tls>,
-    /// The file from which the password is read for each new connection: see [`Config::postgres_password_file`].
-    password_file: Option<PathBuf>,
+    pub(super) dialer: Arc<Dialer>,
+    application_name: String,
     /// The path at which the worker sees PostgreSQL's data directory, if it is configured: see
     /// [`Config::postgres_data`].
     pub(super) data: Option<PathBuf>,
@@ -107,23 +97,17 @@ pub(super) struct Target {
 
 impl Target {
     pub(super) fn new(config: &Config) -> Result<Self, StoreError> {
+        Self::in_environment(config, &|name| std::env::var(name).ok())
+    }
+
+    pub(super) fn in_environment(config: &Config, environment: Environment<'_>) -> Result<Self, StoreError> {
         let instance = format!("{APPLICATION} {:016x}", rand::random::<u64>());
-        let (mut target, tls) = conninfo::parse(&config.postgres, |name| std::env::var(name).ok())
-            .map_err(|reason| StoreError::Refused(format!("cannot connect to the database: {reason}")))?;
-        for warning in conninfo::overridden(&config.postgres, config.postgres_password.is_some()) {
-            tracing::warn!("{warning}");
-        }
-        if let Some(password) = &config.postgres_password {
-            target.password(password);
-        }
-        target
-            .application_name(format!("{instance} {}", config.id))
-            .connect_timeout(config.connect_timeout)
-            .tcp_user_timeout(config.statement_timeout + TIMEOUT_MARGIN);
+        let dialer = Dialer::new(config, environment, config.statement_timeout + TIMEOUT_MARGIN).map_err(
+            |reason| StoreError::Refused(format!("the database's address cannot be used: {reason}")),
+        )?;
         Ok(Self {
-            config: target,
-            tls,
-            password_file: config.postgres_password_file.clone(),
+            dialer: Arc::new(dialer),
+            application_name: format!("{instance} {}", config.id),
             data: config.postgres_data.clone(),
             instance,
             statement_timeout: config.statement_timeout,
@@ -140,7 +124,7 @@ impl Target {
     pub(super) fn make_sole(&mut self, bytes_max: Option<u64>) {
         (self.is_sole, self.bytes_max) = (true, bytes_max);
         // A successor ends every connection with a worker's usual name. It must not take a standby's for one.
-        self.config.application_name(format!("{}: serve", self.instance));
+        self.application_name = format!("{}: serve", self.instance);
         (self.writers, self.readers) = (SOLE_WRITERS, SOLE_READERS);
     }
 
@@ -151,14 +135,8 @@ impl Target {
         Self { session: self.is_sole.then(|| lost.clone()), bytes_max, ..self.clone() }
     }
 
-    /// The driver's configuration with the password that its file holds at present, so that a password can be
-    /// changed without a restart. If the file cannot be read, the password from the start counts.
-    pub(super) fn login(&self) -> Cow<'_, tokio_postgres::Config> {
-        let mut config = Cow::Borrowed(&self.config);
-        if let Some(password) = self.password_file.as_deref().and_then(read_password) {
-            config.to_mut().password(password);
-        }
-        config
+    pub(super) fn conninfo(&self) -> &Conninfo {
+        &self.dialer.conninfo
     }
 
     /// Returns the most connections that the worker opens: those of both pools, and the control connection.
@@ -170,13 +148,6 @@ impl Target {
     pub(super) fn timeout(&self) -> Duration {
         self.statement_timeout + TIMEOUT_MARGIN
     }
-}
-
-fn read_password(path: &Path) -> Option<String> {
-    // A pipe can be read only once, and opening it again might block.
-    let file = path.is_file().then(|| File::open(path))?.ok()?;
-    let text = String::from_utf8(text::read(file, PASSWORD_BYTES_MAX).ok()?).ok()?;
-    Some(text.trim_end_matches(['\r', '\n']).to_owned()).filter(|password| !password.is_empty())
 }
 
 /// A shared flag that says that the store's session has been lost and may no longer be used. It is never cleared:
@@ -278,106 +249,47 @@ fn session_settings(role: Role, target: &Target) -> String {
     )
 }
 
-/// Connects, without any settings. `ended` runs when the connection is gone, with the reason unless
-/// it was in order.
-pub(super) async fn connect(
-    target: &Target,
-    ended: impl FnOnce(Option<Error>) + Send + 'static,
-) -> Result<(Client, JoinHandle<()>), Error> {
-    let config = target.login();
-    let (client, connection): Connected = match &target.tls {
-        Some(tls) => match connect_with_tls(&config, tls).await {
-            Err(error) if config.get_ssl_mode() == SslMode::Prefer && is_tls_failure(&error) => {
-                Box::pin(connect_without_tls(config.into_owned(), error)).await?
-            }
-            connected => connected?,
-        },
-        None => match Socket::connect(&config).await {
-            Some(socket) => {
-                let (client, connection) = Box::pin(config.connect_raw(socket, NoTls)).await?;
-                (client, drive(connection))
-            }
-            None => {
-                let (client, connection) = config.connect(NoTls).await?;
-                (client, drive(connection))
-            }
-        },
-    };
-    let connection = match target.session.clone() {
-        Some(lost) => until_lost(connection, lost).boxed(),
-        None => connection,
-    };
-    let driver = tokio::spawn(async move { ended(connection.await.err()) });
-    Ok((client, driver))
-}
-
-async fn until_lost(connection: BoxFuture<'static, Result<(), Error>>, lost: Lost) -> Result<(), Error> {
-    tokio::select! {
-        biased;
-        ended = connection => ended,
-        () = lost.wait() => Ok(()),
-    }
-}
-
-/// Returns the future that drives a connection.
-///
-/// A commit that is cancelled while it waits for a synchronous standby succeeds with a warning, although a failover may
-/// lose it. The warning comes before the end of the answer, and the connection is closed at it. So the caller sees an
-/// unknown outcome.
-fn drive<S, T>(mut connection: Connection<S, T>) -> BoxFuture<'static, Result<(), Error>>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    Box::pin(async move {
-        while let Some(message) = std::future::poll_fn(|cx| connection.poll_message(cx)).await {
-            let AsyncMessage::Notice(notice) = message? else { continue };
-            // The warning has no code of its own, and its text is translated.
-            if notice.routine() == Some("SyncRepWaitForLSN") {
-                tracing::warn!("a commit was cancelled before a synchronous standby had confirmed it");
-                break;
-            }
-            tracing::debug!(notice = notice.message(), "PostgreSQL has sent a notice");
-        }
-        Ok(())
-    })
-}
-
-/// A client, and the future that drives its connection.
-type Connected = (Client, BoxFuture<'static, Result<(), Error>>);
-
-async fn connect_with_tls(config: &tokio_postgres::Config, tls: &Tls) -> Result<Connected, Error> {
-    let mut tls = tls.client_config();
-    // The server demands this with `sslnegotiation=direct`.
-    tls.alpn_protocols = vec![b"postgresql".to_vec()];
-    let (client, connection) = Box::pin(config.connect(MakeRustlsConnect::new(tls))).await?;
-    Ok((client, drive(connection)))
-}
-
-/// Tries again after TLS has failed with `cause`, as libpq does for `sslmode=prefer`.
-async fn connect_without_tls(mut config: tokio_postgres::Config, cause: Error) -> Result<Connected, Error> {
-    static WARNED: Once = Once::new();
-    match config.ssl_mode(SslMode::Disable).connect(NoTls).await {
-        Ok((client, connection)) => {
-            let cause = describe(&cause);
-            WARNED.call_once(|| tracing::warn!(cause, "TLS to PostgreSQL has failed, so it is not used"));
-            Ok((client, drive(connection)))
-        }
-        // The server insists on TLS, so the first error is the one to correct.
-        Err(error) if error.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION) => Err(cause),
-        Err(error) => Err(error),
-    }
-}
-
-/// [`connect`] with a deadline that covers the login too.
+/// Connects, without any settings. Each address of the database has a deadline. `ended` runs when the connection is
+/// gone, with the reason unless it was in order.
 pub(super) async fn connect_within(
     target: &Target,
     ended: impl FnOnce(Option<Error>) + Send + 'static,
 ) -> Result<(Client, JoinHandle<()>), StoreError> {
-    match tokio::time::timeout(target.connect_timeout * 2, connect(target, ended)).await {
-        Ok(connected) => connected.map_err(|error| login_error(&error, target.is_sole)),
-        Err(_) => Err(StoreError::Unreachable("connecting took too long".into())),
+    let dialed = Box::pin(target.dialer.dial(&target.application_name)).await;
+    let (client, connection) = dialed.map_err(|error| match error {
+        // The proxies of managed services answer with an internal error if they are full or cannot reach the server.
+        // That must not stop a sole worker as damage would.
+        StoreError::Broken(reason) if target.is_sole => StoreError::Unreachable(reason),
+        error => error,
+    })?;
+    let connection = Box::pin(until_lost(connection, target.session.clone()));
+    Ok((client, tokio::spawn(async move { ended(connection.await.err()) })))
+}
+
+async fn until_lost(connection: Connection, lost: Option<Lost>) -> Result<(), Error> {
+    tokio::select! {
+        biased;
+        ended = drive(connection) => ended,
+        Some(()) = OptionFuture::from(lost.as_ref().map(Lost::wait)) => Ok(()),
     }
+}
+
+/// Drives a connection until it ends.
+///
+/// A commit that is cancelled while it waits for a synchronous standby succeeds with a warning, although a failover may
+/// lose it. The warning comes before the end of the answer, and the connection is closed at it. So the caller sees an
+/// unknown outcome.
+async fn drive(mut connection: Connection) -> Result<(), Error> {
+    while let Some(message) = std::future::poll_fn(|cx| connection.poll_message(cx)).await {
+        let AsyncMessage::Notice(notice) = message? else { continue };
+        // The warning has no code of its own, and its text is translated.
+        if notice.routine() == Some("SyncRepWaitForLSN") {
+            tracing::warn!("a commit was cancelled before a synchronous standby had confirmed it");
+            break;
+        }
+        tracing::debug!(notice = notice.message(), "PostgreSQL has sent a notice");
+    }
+    Ok(())
 }
 
 pub(super) async fn set_up(client: &Client, role: Role, target: &Target) -> Result<(), Error> {

@@ -362,7 +362,7 @@ pub(super) async fn correct(session: &Session, partition: PartitionId) -> Result
             return Ok(());
         }
         Ok(_) => tracing::warn!(partition = partition.get(), "corrected wrong key counters"),
-        Err(StoreError::Timeout(_)) => drop(deadpool_postgres::Client::take(client)),
+        Err(StoreError::Timeout(_)) => drop(super::pool::Pooled::take(client)),
         Err(error) => return Err(error),
     }
     session.memo.lock().recount(partition);

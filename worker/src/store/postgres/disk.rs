@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use nix::sys::statvfs::statvfs;
 use tokio_postgres::Client;
-use tokio_postgres::config::Host;
 
 use super::super::{Disk, StoreError};
 use super::connect::{Target, within};
@@ -26,8 +25,7 @@ pub(super) async fn data_directory(
     if target.data.is_some() {
         return Ok(target.data.clone());
     }
-    let hosts = target.config.get_hosts();
-    if hosts.is_empty() || !hosts.iter().all(|host| matches!(host, Host::Unix(_))) {
+    if target.conninfo().endpoints.iter().any(|endpoint| endpoint.socket().is_none()) {
         return Ok(None);
     }
     // The view leaves out what a role may not see, where SHOW would fail.

@@ -1,5 +1,6 @@
 //! Classifies the driver's errors for a worker.
 
+use std::fmt::Display;
 use std::io;
 
 use tokio_postgres::Error;
@@ -30,26 +31,34 @@ impl Cause {
     }
 }
 
-/// Classifies a failure to connect. A driver error that is not about the network means a wrong
-/// setting.
-pub(super) fn connect_error(error: &Error) -> StoreError {
-    match error.as_db_error() {
-        Some(db) => from_db(db),
-        None if lost_connection(error) => StoreError::Unreachable(describe(error).into()),
-        None => StoreError::Refused(format!("cannot connect to the database: {}", describe(error))),
-    }
+/// The start of the text of each [refused login](refused_login).
+const LOGIN_REFUSED: &str = "cannot log in to the database";
+
+/// Returns the error for a login that the server has refused, or that the worker has given up because the server lacks
+/// a demanded protection.
+pub(super) fn refused_login(reason: impl Display) -> StoreError {
+    StoreError::Refused(format!("{LOGIN_REFUSED}: {reason}"))
 }
 
-/// Classifies a failure to log in. The proxies of managed services answer with an internal error if they are full or
-/// cannot reach the server. That must not stop a sole worker as damage would.
-pub(super) fn login_error(error: &Error, is_sole: bool) -> StoreError {
-    match connect_error(error) {
-        StoreError::Broken(reason) if is_sole => StoreError::Unreachable(reason),
-        error => error,
+/// Classifies a failure to log in. A driver error that is not about the network means a wrong setting.
+pub(super) fn login_error(error: &Error) -> StoreError {
+    let io_error = std::error::Error::source(error).and_then(|source| source.downcast_ref::<io::Error>());
+    match (error.as_db_error(), io_error) {
+        (Some(db), _) => from_db(db),
+        (_, Some(forbidden)) if forbidden.kind() == io::ErrorKind::PermissionDenied => {
+            refused_login(forbidden)
+        }
+        _ if lost_connection(error) => StoreError::Unreachable(describe(error).into()),
+        _ => refused_login(describe(error)),
     }
 }
 
 impl StoreError {
+    /// Whether this is a [refused login](refused_login), be it one that counts as an outage.
+    pub(crate) fn is_refused_login(&self) -> bool {
+        matches!(self, Self::Refused(text) | Self::Unreachable(Cause { text, .. }) if text.starts_with(LOGIN_REFUSED))
+    }
+
     /// Returns the error as a sole worker takes it. Damage stops that worker for good, so an unspecified internal error
     /// does not count as such: proxies report their own trouble that way, and PostgreSQL a table that has just been
     /// dropped.
@@ -117,30 +126,20 @@ fn from_db(db: &DbError) -> StoreError {
     } else if *code == SqlState::INSUFFICIENT_PRIVILEGE
         || *code == SqlState::READ_ONLY_SQL_TRANSACTION
         || code.code() == REFUSED
-        || code.code().starts_with("28")
     {
         StoreError::Refused(format!("the database refuses this worker: {text}"))
+    } else if code.code().starts_with("28") {
+        refused_login(text)
     } else {
         StoreError::Failed(text)
     }
 }
 
-/// Whether a failed attempt to connect might succeed without TLS: the handshake has failed, or `pg_hba.conf` has
-/// rejected the connection. A wrong password has another code, and so is never sent again in the clear.
-pub(super) fn is_tls_failure(error: &Error) -> bool {
-    // The driver's kinds of errors are not public.
-    error.to_string() == "error performing TLS handshake"
-        || error.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION)
-}
-
 fn lost_connection(error: &Error) -> bool {
-    // The driver's own connect time-out has neither a source nor a public kind.
-    let timeout = error.to_string() == "timeout waiting for server";
-    let source = std::error::Error::source(error);
-    error.is_closed() || timeout || source.is_some_and(|source| source.is::<io::Error>())
+    error.is_closed() || std::error::Error::source(error).is_some_and(|source| source.is::<io::Error>())
 }
 
-pub(super) fn describe(error: &Error) -> String {
+fn describe(error: &Error) -> String {
     match std::error::Error::source(error) {
         Some(source) => format!("{error}: {source}"),
         None => error.to_string(),

@@ -8,17 +8,18 @@ use std::time::Duration;
 
 use tercet_common::{PartitionId, UnixMillis, WorkerId};
 use tokio_postgres::Client;
-use tokio_postgres::config::Host;
 
 use super::super::{Loaded, Store, StoreError};
 use super::checks::{self, DataOwner};
 use super::connect::{Role, set_up, within};
+use super::conninfo::Conninfo;
+use super::polls::Polls;
+use super::schema::{self, State};
 use super::{Control, Opened, PostgresStore, Session, digest, open, redo};
 use crate::Config;
 
 /// The oldest schema version that can be examined. It is that of release 0.4, which has every column that is read.
 const SCHEMA_VERSION_MIN: i32 = 16;
-const DEFAULT_PORT: u16 = 5432;
 
 pub struct Examined {
     /// A read-only store over the database. It keeps workers out of the database, and refuses writes until
@@ -41,13 +42,18 @@ pub async fn examine(config: &Config) -> Result<Option<Examined>, StoreError> {
     let timeout = store.target.timeout();
     let Control { client, driver, lost } = store.connect().await?;
     open::lock(&client, &store.target).await?;
+    match schema::inspect(&client, &Polls::default(), timeout).await?.state {
+        State::Whole => {}
+        State::Vacant => return Ok(None),
+        State::Unfit(flaw) => return Err(flaw.in_cluster()),
+    }
     let Some(owner) = owner(&client, timeout).await? else { return Ok(None) };
     checks::database(&client, &owner, timeout).await?;
     let worker =
         WorkerId::new(&owner.worker_id).map_err(|error| StoreError::Broken(error.to_string().into()))?;
     let cluster_id = owner.cluster_id.clone();
     store.owner = owner;
-    store.target.data = store.target.data.take().or_else(|| directory_behind_socket(&store.target.config));
+    store.target.data = store.target.data.take().or_else(|| directory_behind_socket(store.target.conninfo()));
 
     within(timeout, set_up(&client, Role::Reader, &store.target)).await?;
     let last_ran =
@@ -84,10 +90,9 @@ pub async fn rebuild_records(config: &Config) -> Result<(), StoreError> {
 
 /// The data directory of a server on this machine, for a role that may not ask for it. PostgreSQL writes it into the
 /// second line of its socket's lock file, which root and the server's own user can read.
-fn directory_behind_socket(config: &tokio_postgres::Config) -> Option<PathBuf> {
-    let [Host::Unix(directory)] = config.get_hosts() else { return None };
-    let port = config.get_ports().first().copied().unwrap_or(DEFAULT_PORT);
-    let lock = std::fs::read_to_string(directory.join(format!(".s.PGSQL.{port}.lock"))).ok()?;
+fn directory_behind_socket(conninfo: &Conninfo) -> Option<PathBuf> {
+    let [endpoint] = &conninfo.endpoints[..] else { return None };
+    let lock = std::fs::read_to_string(endpoint.socket()?.with_added_extension("lock")).ok()?;
     lock.lines().nth(1).map(PathBuf::from)
 }
 

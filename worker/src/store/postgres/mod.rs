@@ -23,9 +23,10 @@ mod columns;
 mod commit;
 mod conflict;
 mod connect;
-mod conninfo;
+pub(super) mod conninfo;
 mod control;
 mod count;
+mod dial;
 mod digest;
 mod disk;
 mod earlier;
@@ -66,7 +67,6 @@ mod server;
 mod service;
 mod set_aside;
 mod shortage;
-mod socket;
 pub(super) mod sole;
 mod stranger;
 #[cfg(test)]
@@ -96,7 +96,7 @@ use self::checks::DataOwner;
 use self::connect::{Lost, Role, Target, connect_within, set_up, within};
 use self::control::ControlStatements;
 use self::count::KeyCounters;
-use self::error::connect_error;
+use self::error::statement_error;
 use self::fence::{Binding, Fence, TABLES_CHANGED};
 use self::journal::Journal;
 use self::metrics::Metrics;
@@ -323,7 +323,7 @@ impl PostgresStore {
         let on_end = {
             let lost = lost.clone();
             move |reason: Option<tokio_postgres::Error>| match reason {
-                Some(error) => lost.lose(&connect_error(&error).to_string()),
+                Some(error) => lost.lose(&statement_error(&error).to_string()),
                 None => drop(lost.close()),
             }
         };
@@ -768,7 +768,7 @@ impl Store for PostgresStore {
     }
 
     fn symptoms(&self) -> Vec<Symptom> {
-        self.monitor.symptoms()
+        self.monitor.symptoms().into_iter().chain(self.target.dialer.symptom()).collect()
     }
 
     fn ran_short(&self) -> BoxFuture<'_, ()> {

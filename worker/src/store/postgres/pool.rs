@@ -1,28 +1,25 @@
 //! The pools of writers and readers.
 //!
-//! A server may refuse a new connection and go on serving the open ones, as at a connection limit.
-//! Callers then share those, and do the same if a new connection reaches another server. The store is lost only if
-//! the control connection ends, or if a pool stays without any connection.
+//! A server may refuse a new connection and go on serving the open ones, as at a connection limit or after the role's
+//! password has changed. Callers then share those, and do the same if a new connection reaches another server. The
+//! store is lost only if the control connection ends, or if a pool stays without any connection.
 
 use std::ops::Deref;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use deadpool_postgres::{
-    Client as Pooled, ClientWrapper, Connect, Hook, HookError, Manager, ManagerConfig, ObjectId, Pool,
-    PoolError, QueueMode, RecyclingMethod, Runtime, TimeoutType,
-};
-use futures_util::future::BoxFuture;
+use deadpool::managed::{self, Manager, Object, ObjectId, PoolError, QueueMode, RecycleError, RecycleResult};
+use deadpool_postgres::ClientWrapper;
+use futures_util::FutureExt;
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::task::JoinHandle;
+use tokio::sync::{MutexGuard, Semaphore, SemaphorePermit};
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, Error, Row, Statement};
 
 use super::super::StoreError;
-use super::connect::{Lost, Role, Target, connect, set_up, within};
-use super::error::{REFUSED, login_error};
+use super::connect::{Lost, Role, Target, connect_within, set_up, within};
+use super::error::{REFUSED, statement_error};
 use super::metrics::Metrics;
 use super::open::POOL_LOCK_KEY;
 use super::server::{ANOTHER_SERVER, Server};
@@ -38,6 +35,9 @@ const IDLE_POLL: Duration = Duration::from_millis(1);
 /// A refusal is logged if there was none for this long.
 const WARN_AFTER: Duration = Duration::from_secs(60);
 
+type Pool = managed::Pool<Connector>;
+/// A connection that goes back to its pool when it is dropped.
+pub(super) type Pooled = Object<Connector>;
 type Params<'a> = &'a [&'a (dyn ToSql + Sync)];
 
 /// The server on which the worker holds its lock, and the boot generation that it began there. Every new connection
@@ -54,9 +54,9 @@ impl Tenancy {
     /// Rejects a new connection that has reached another server, that finds the database taken over, or whose
     /// settings are unsafe. A connection that passes the check before a take-over holds the shared lock by then, and
     /// so is terminated by it.
-    async fn admit(self, client: &Client) -> Result<(), HookError> {
-        if !self.server.answers(client).await.map_err(HookError::Backend)? {
-            return Err(HookError::message(ANOTHER_SERVER));
+    async fn admit(self, client: &Client) -> Result<(), StoreError> {
+        if !self.server.answers(client).await.map_err(|error| statement_error(&error))? {
+            return Err(StoreError::Unreachable(ANOTHER_SERVER.into()));
         }
         let check = format!(
             "SELECT pg_advisory_lock_shared({POOL_LOCK_KEY}); \
@@ -68,28 +68,86 @@ impl Tenancy {
             self.boot_generation,
             self.binding.map(fence::Binding::statement).unwrap_or_default()
         );
-        client.batch_execute(&check).await.map_err(HookError::Backend)
+        client.batch_execute(&check).await.map_err(|error| statement_error(&error))
     }
 }
 
 /// Creates pooled connections with their session settings.
-struct Connector {
+pub(super) struct Connector {
     target: Target,
     role: Role,
+    tenancy: Tenancy,
+    /// A connection that the other pool has given up. It is used in place of the next new one.
+    handed_over: Mutex<Option<ClientWrapper>>,
 }
 
-impl Connect for Connector {
-    fn connect(&self, _: &tokio_postgres::Config) -> BoxFuture<'_, Result<(Client, JoinHandle<()>), Error>> {
+impl Connector {
+    async fn connect(&self) -> Result<ClientWrapper, StoreError> {
+        let ended = |reason: Option<Error>| {
+            if let Some(error) = reason {
+                tracing::debug!(%error, "a pooled connection to the database ended");
+            }
+        };
+        let (client, driver) = connect_within(&self.target, ended).await?;
+        Ok(ClientWrapper::new(client, driver))
+    }
+
+    /// Gives a connection the settings of this pool's role. It may have had those of the other role.
+    async fn set_up(&self, client: &Client) -> Result<(), StoreError> {
+        let settings = async {
+            let reset = client.batch_execute("RESET default_transaction_read_only");
+            tokio::try_join!(biased; reset, set_up(client, self.role, &self.target))
+        };
+        // A pooler at its limit makes a new client wait.
+        match tokio::time::timeout(self.target.connect_timeout, settings).await {
+            Ok(set) => set.map(drop).map_err(|error| statement_error(&error)),
+            Err(_) => Err(StoreError::Unreachable("connecting took too long".into())),
+        }
+    }
+}
+
+impl Manager for Connector {
+    type Type = ClientWrapper;
+    type Error = StoreError;
+
+    fn create(&self) -> impl Future<Output = Result<ClientWrapper, StoreError>> + Send {
         Box::pin(async {
-            let (client, driver) = connect(&self.target, |reason| {
-                if let Some(error) = reason {
-                    tracing::debug!(%error, "a pooled connection to the database ended");
-                }
-            })
-            .await?;
-            set_up(&client, self.role, &self.target).await?;
-            Ok((client, driver))
+            let handed_over = self.handed_over.lock().take();
+            let client = match handed_over {
+                Some(client) => client,
+                None => self.connect().await?,
+            };
+            self.set_up(&client).await?;
+            self.tenancy.admit(&client).await?;
+            Ok(client)
         })
+    }
+
+    async fn recycle(
+        &self,
+        client: &mut ClientWrapper,
+        usage: &managed::Metrics,
+    ) -> RecycleResult<StoreError> {
+        let is_gone = client.is_closed()
+            || usage.last_used() > TRY_AFTER_IDLE && Box::pin(client.simple_query("")).await.is_err();
+        if is_gone { Err(RecycleError::message("the connection has ended")) } else { Ok(()) }
+    }
+}
+
+/// Tries to log in now and then while logins are refused, until the session ends. So the symptom passes with its cause,
+/// also if no pool wants another connection.
+async fn retry_refused_logins(target: Target, lost: Lost) {
+    let retry = async {
+        loop {
+            tercet_os::beat::sleep(GROW_PAUSE).await;
+            if target.dialer.symptom().is_some() {
+                drop(connect_within(&target, drop).await);
+            }
+        }
+    };
+    tokio::select! {
+        () = retry => {}
+        () = lost.wait() => {}
     }
 }
 
@@ -124,10 +182,9 @@ impl Drop for Disposable {
 /// A bounded pool of connections of one role.
 pub(super) struct Connections {
     pool: Pool,
-    /// The other role's pool, which gives up an idle connection if this pool can get none.
+    /// The other role's pool, which hands over an idle connection if this pool can get none.
     sibling: Pool,
-    /// When a new connection was last refused. Shared with the sibling, which would otherwise take
-    /// back the room that it has made.
+    /// When a new connection was last refused. It is shared with the sibling, which would be refused too.
     refused_at: Arc<Mutex<Option<Instant>>>,
     /// Keeps callers in order while they wait after a refusal.
     queue: tokio::sync::Mutex<()>,
@@ -147,6 +204,7 @@ impl Connections {
     ) -> Result<(Writers, Readers), StoreError> {
         let writers = Self::pool(target, Role::Writer, target.writers, tenancy)?;
         let readers = Self::pool(target, Role::Reader, target.readers, tenancy)?;
+        tokio::spawn(retry_refused_logins(target.clone(), lost.clone()).boxed());
         let refused_at = Arc::default();
         let [writers, readers] =
             [(writers.clone(), readers.clone()), (readers, writers)].map(|(pool, sibling)| Self {
@@ -164,25 +222,10 @@ impl Connections {
     }
 
     fn pool(target: &Target, role: Role, size: usize, tenancy: Tenancy) -> Result<Pool, StoreError> {
-        let connector = Connector { target: target.clone(), role };
-        // `Fast` looks only at whether the driver has noticed the end; the hook asks the server.
-        let manager_config = ManagerConfig { recycling_method: RecyclingMethod::Fast };
-        let manager = Manager::from_connect(target.config.clone(), connector, manager_config);
-        Pool::builder(manager)
+        Pool::builder(Connector { target: target.clone(), role, tenancy, handed_over: Mutex::default() })
             .max_size(size)
             // Reuse the most recent connection, whose backend has warm caches.
             .queue_mode(QueueMode::Lifo)
-            .runtime(Runtime::Tokio1)
-            .create_timeout(Some(target.connect_timeout))
-            .post_create(Hook::async_fn(move |client, _| Box::pin(tenancy.admit(client))))
-            .pre_recycle(Hook::async_fn(|client, metrics| {
-                Box::pin(async move {
-                    if metrics.last_used() > TRY_AFTER_IDLE {
-                        Box::pin(client.simple_query("")).await.map_err(HookError::Backend)?;
-                    }
-                    Ok(())
-                })
-            }))
             .build()
             .map_err(|e| StoreError::Failed(e.to_string()))
     }
@@ -209,24 +252,17 @@ impl Connections {
 
     async fn acquire(&self) -> Result<Pooled, StoreError> {
         loop {
-            self.wait_for_turn().await;
+            let turn = self.wait_for_turn().await;
             self.lost.check()?;
             let reason = match self.pool.get().await {
                 Ok(client) => return Ok(client),
-                Err(PoolError::Backend(error) | PoolError::PostCreateHook(HookError::Backend(error))) => {
-                    match login_error(&error, self.is_sole) {
-                        StoreError::Unreachable(cause) => cause.text,
-                        error => return Err(error),
-                    }
-                }
-                Err(PoolError::PostCreateHook(HookError::Message(reason))) => reason.into_owned(),
-                // A pooler at its limit makes a new client wait.
-                Err(PoolError::Timeout(TimeoutType::Create)) => "connecting took too long".to_owned(),
-                Err(PoolError::Closed) => {
-                    return Err(StoreError::Unreachable("the pool is closed".into()));
-                }
-                Err(error) => return Err(StoreError::Timeout(error.to_string())),
+                Err(PoolError::Backend(StoreError::Unreachable(cause))) => cause.text,
+                // A proxy reports its own trouble as an internal error.
+                Err(PoolError::Backend(StoreError::Broken(cause))) if self.is_sole => cause.text,
+                Err(PoolError::Backend(error)) => return Err(error),
+                Err(_) => return Err(StoreError::Unreachable("the pool is closed".into())),
             };
+            drop(turn);
             if self.refused_at.lock().replace(Instant::now()).is_none_or(|at| at.elapsed() > WARN_AFTER) {
                 tracing::warn!(
                     reason,
@@ -236,25 +272,36 @@ impl Connections {
         }
     }
 
-    /// Returns once a connection is idle, or a new one may be tried.
-    async fn wait_for_turn(&self) {
+    /// Returns once a connection is idle, or a new one may be tried. If that is one of the sibling's, the result keeps
+    /// other callers from taking more before it has joined this pool.
+    async fn wait_for_turn(&self) -> Option<MutexGuard<'_, ()>> {
         let is_pausing = |pause| self.refused_at.lock().is_some_and(|at| at.elapsed() < pause);
         if !is_pausing(GROW_PAUSE) {
-            return;
+            return None;
         }
-        let _first = self.queue.lock().await;
-        let mut has_evicted = false;
+        let turn = self.queue.lock().await;
         while self.lost.check().is_ok() {
             let status = self.pool.status();
-            if status.available > 0 || !is_pausing(if status.size == 0 { EMPTY_PAUSE } else { GROW_PAUSE }) {
-                return;
+            if status.size == 0 && self.take_from_sibling() {
+                return Some(turn);
             }
-            if status.size == 0 {
-                // Closes one idle connection.
-                self.sibling.retain(|_, _| std::mem::replace(&mut has_evicted, true));
+            if status.available > 0 || !is_pausing(if status.size == 0 { EMPTY_PAUSE } else { GROW_PAUSE }) {
+                break;
             }
             tokio::time::sleep(IDLE_POLL).await;
         }
+        None
+    }
+
+    /// Sets one of the sibling's idle connections aside for this pool, and returns whether there was one. Closing it
+    /// would make room at a connection limit, but after a change of the password it could not be replaced.
+    fn take_from_sibling(&self) -> bool {
+        let mut handed_over = self.pool.manager().handed_over.lock();
+        if handed_over.is_none() {
+            let mut has_one = false;
+            *handed_over = self.sibling.retain(|_, _| std::mem::replace(&mut has_one, true)).removed.pop();
+        }
+        handed_over.is_some()
     }
 
     /// Whether the server has lately refused a connection, so that commits may need every open one.

@@ -18,7 +18,6 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use deadpool_postgres::Client as Pooled;
 use futures_util::{TryStreamExt, pin_mut};
 use parking_lot::Mutex;
 use smart_default::SmartDefault;
@@ -35,6 +34,7 @@ use super::columns::{HashColumn, RowColumns, checksum_column, signed, unsigned};
 use super::commit::{UPSERT_ROWS, execute_or_reopen, outcomes};
 use super::connect::within;
 use super::fence::is_not_replaced;
+use super::pool::Pooled;
 use super::{Session, earlier, new_keys};
 
 /// The greatest weight, in bytes, of a batch of rows that is applied to the table.

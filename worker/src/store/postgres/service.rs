@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use tokio_postgres::Client;
-use tokio_postgres::config::Host;
 
 use super::super::StoreError;
 use super::connect::first_text;
+use super::conninfo::Endpoint;
 
 /// A service that runs PostgreSQL for its customers, and keeps the superuser to itself.
 #[derive(Debug, PartialEq, Eq)]
@@ -58,9 +58,8 @@ impl Service {
 
     /// Returns the service whose pooler is at this address, if that pooler never pools by session. Watching its
     /// backends would show that only by chance.
-    pub(super) fn pooling_at(config: &tokio_postgres::Config) -> Option<&'static Self> {
-        let Some(Host::Tcp(host)) = config.get_hosts().first() else { return None };
-        let host = host.to_ascii_lowercase();
+    pub(super) fn pooling_at(server: &Endpoint) -> Option<&'static Self> {
+        let host = server.host.to_ascii_lowercase();
         let (endpoint, domain) = host.split_once('.')?;
         let is_under = |name: &str| host.ends_with(name);
         if is_under(".neon.tech") {
@@ -68,7 +67,7 @@ impl Service {
         } else if is_under(".rds.amazonaws.com") || is_under(".amazonaws.com.cn") {
             domain.split('.').any(|label| label.starts_with("proxy-")).then_some(&RDS)
         } else if is_under(".supabase.com") || is_under(".supabase.co") {
-            (config.get_ports() == [6543]).then_some(&SUPABASE)
+            (server.port == 6543).then_some(&SUPABASE)
         } else {
             None
         }
@@ -77,6 +76,7 @@ impl Service {
 
 #[cfg(test)]
 mod tests {
+    use super::super::conninfo::Conninfo;
     use super::*;
 
     #[test]
@@ -93,8 +93,8 @@ mod tests {
             ("shop.postgres.database.azure.com:6432", None),
             ("db-pooler.proxy-1.example.org:6543", None),
         ] {
-            let config = format!("postgres://{address}/shop").parse().unwrap();
-            assert_eq!(Service::pooling_at(&config), service, "{address}");
+            let conninfo = Conninfo::parse(&format!("postgres://shop@{address}/shop"), &|_| None).unwrap();
+            assert_eq!(Service::pooling_at(&conninfo.endpoints[0]), service, "{address}");
         }
     }
 }

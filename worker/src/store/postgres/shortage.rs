@@ -108,7 +108,7 @@ async fn limit_log(session: &Session, directory: &Path) -> Result<(), StoreError
     let client = session.writers.get().await?;
     match within(session.timeout, client.batch_execute("CHECKPOINT")).await {
         // The checkpoint goes on without the statement.
-        Err(StoreError::Timeout(_)) => drop(deadpool_postgres::Client::take(client)),
+        Err(StoreError::Timeout(_)) => drop(super::pool::Pooled::take(client)),
         outcome => outcome?,
     }
     Ok(())

@@ -36,7 +36,9 @@ mod examine;
 mod expiry;
 mod formats;
 mod guest;
+mod libpq;
 mod limits;
+mod logins;
 mod memo;
 mod monitor;
 mod pooler;
@@ -354,7 +356,7 @@ async fn synchronous_commit_is_turned_on_and_a_stronger_setting_is_kept() {
         let set = format!("ALTER DATABASE {name} SET synchronous_commit = {default}");
         admin.batch_execute(&set).await.unwrap();
         let target = super::connect::Target::new(&config(&database)).unwrap();
-        let (client, _) = super::connect::connect(&target, |_| {}).await.unwrap();
+        let (client, _) = super::connect::connect_within(&target, |_| {}).await.unwrap();
         super::connect::set_up(&client, super::connect::Role::Writer, &target).await.unwrap();
         let setting: String = client.query_one("SHOW synchronous_commit", &[]).await.unwrap().get(0);
         assert_eq!(setting, kept);

@@ -56,7 +56,7 @@ pub(super) async fn vacuum(session: &Session, last_round: Duration) -> Result<()
         let outcome = within(session.timeout * slowdown, statements).await;
         if outcome.is_err() {
             // The connection must not go back to the pool with a longer time limit.
-            drop(deadpool_postgres::Client::take(client));
+            drop(super::pool::Pooled::take(client));
             return outcome;
         }
     }

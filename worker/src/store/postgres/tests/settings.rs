@@ -309,6 +309,6 @@ fn each_login_takes_the_password_that_its_file_holds() {
     .unwrap();
     for (text, password) in [("second\r\n", "second"), ("", "first")] {
         std::fs::write(&file, text).unwrap();
-        assert_eq!(target.login().get_password(), Some(password.as_bytes()));
+        assert_eq!(target.dialer.password(&target.conninfo().endpoints[0]), Some(password.into()));
     }
 }

@@ -23,7 +23,7 @@ async fn each_sslmode_checks_what_it_promises() {
         (format!("host=x sslmode=verify-ca sslrootcert={ours}/ca.crt {own}"), None),
         (format!("host=x sslmode=require {own}"), None),
         (format!("sslmode=require target_session_attrs=primary {own}"), None),
-        (format!("host=x sslmode=verify-full sslrootcert={ours}/ca.crt {own}"), Some("not valid for name")),
+        (format!("host=x sslmode=verify-full sslrootcert={ours}/ca.crt {own}"), Some("NotValidForName")),
         (format!("host=db sslmode=require sslrootcert={other} {own}"), Some("UnknownIssuer")),
         (format!("host=db sslmode=verify-full {own}"), Some("UnknownIssuer")),
         ("host=db sslmode=require".to_owned(), Some("client certificate")),

@@ -11,10 +11,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
-use tokio_postgres::Config;
-use tokio_postgres::config::{Host, TargetSessionAttrs};
 
-const DEFAULT_PORT: u16 = 5432;
 const READ_BYTES_MAX: usize = 64 * 1024;
 
 pub(super) struct Socket {
@@ -27,19 +24,9 @@ pub(super) struct Socket {
 }
 
 impl Socket {
-    /// Connects to the server if the configuration names exactly one Unix socket and that accepts. Otherwise returns
-    /// `None`, and the driver connects or reports the error.
-    pub(super) async fn connect(config: &Config) -> Option<Self> {
-        let ([Host::Unix(directory)], [], TargetSessionAttrs::Any) =
-            (config.get_hosts(), config.get_hostaddrs(), config.get_target_session_attrs())
-        else {
-            return None;
-        };
-        let port = config.get_ports().first().unwrap_or(&DEFAULT_PORT);
-        let stream =
-            tokio::net::UnixStream::connect(directory.join(format!(".s.PGSQL.{port}"))).await.ok()?;
-        let stream = register(stream.into_std().ok()?, Interest::READABLE).ok()?;
-        Some(Self { stream, blocked: None, buffer: vec![0; READ_BYTES_MAX] })
+    pub(super) fn new(stream: tokio::net::UnixStream) -> io::Result<Self> {
+        let stream = register(stream.into_std()?, Interest::READABLE)?;
+        Ok(Self { stream, blocked: None, buffer: vec![0; READ_BYTES_MAX] })
     }
 }
 
