@@ -15,6 +15,7 @@ mod dataset;
 pub mod effect;
 mod input;
 mod jsonl;
+pub mod media_type;
 mod part;
 pub mod rdb;
 pub mod replication;

@@ -1,5 +1,4 @@
-//! The commands that store a record. Each sequence replaces the key, so it is safe to repeat from
-//! its start.
+//! The commands that store a record.
 
 use bytes::Bytes;
 use redis::{Cmd, cmd};
@@ -19,24 +18,34 @@ const WORD_BYTES: usize = 16;
 
 pub(super) type Commands<'a> = Box<dyn Iterator<Item = Cmd> + 'a>;
 
+/// What a command does with a key that the cluster already has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Existing {
+    Replace,
+    Keep,
+}
+
 /// Returns a single SET or RESTORE that stores the record, or `None` for a collection that is too large for one
 /// command.
-pub(super) fn whole(record: &Record, value_bytes_max: usize) -> Option<Cmd> {
+pub(super) fn whole(record: &Record, value_bytes_max: usize, existing: Existing) -> Option<Cmd> {
     let expires_at = record.expires_at.map(|at| at.0);
     if let Value::String(bytes) = &record.value {
-        return Some(on("SET", &record.key, (&bytes[..], expires_at.map(|at| ("PXAT", at)))));
+        return Some(on(
+            "SET",
+            &record.key,
+            (&bytes[..], expires_at.map(|at| ("PXAT", at)), (existing == Existing::Keep).then_some("NX")),
+        ));
     }
     let payload = rdb::dump(&record.value);
     let fits = payload.len() <= value_bytes_max / UNPACKED_RATIO;
-    fits.then(|| on("RESTORE", &record.key, (expires_at.unwrap_or(0), &payload[..], "REPLACE", "ABSTTL")))
+    let replace = (existing == Existing::Replace).then_some("REPLACE");
+    fits.then(|| on("RESTORE", &record.key, (expires_at.unwrap_or(0), &payload[..], replace, "ABSTTL")))
 }
 
-/// Returns the commands that delete a key and rebuild its value piece by piece. The expiry comes last: were it to pass
-/// half way, the remaining pieces would make a key that never expires.
-pub(super) fn in_pieces(record: &Record, now: UnixMillis) -> Commands<'_> {
-    let key = &record.key[..];
-    let pieces: Commands<'_> = match &record.value {
-        Value::String(_) | Value::Rope(_) => batched("SET", key, std::iter::once([record.value.encode()])),
+/// Returns the commands that build a value piece by piece under `key`, which must not exist.
+pub(super) fn in_pieces<'a>(value: &'a Value, key: &'a [u8], now: UnixMillis) -> Commands<'a> {
+    match value {
+        Value::String(_) | Value::Rope(_) => batched("SET", key, std::iter::once([value.encode()])),
         Value::List(list) => batched("RPUSH", key, list.iter().map(|item| [item])),
         Value::Set(set) => batched("SADD", key, set.iter().map(|member| [member])),
         Value::SortedSet(set) => {
@@ -55,9 +64,7 @@ pub(super) fn in_pieces(record: &Record, now: UnixMillis) -> Commands<'_> {
             Box::new(bloom.pieces().map(move |(cursor, piece)| on("BF.LOADCHUNK", key, (cursor, &piece[..]))))
         }
         Value::Json(json) => Box::new(std::iter::once(on("JSON.SET", key, ("$", json.to_text().as_bytes())))),
-    };
-    let expiry = record.expires_at.map(|at| on("PEXPIREAT", key, at.0));
-    Box::new(std::iter::once(delete(key)).chain(pieces).chain(expiry))
+    }
 }
 
 pub(super) fn delete(key: &[u8]) -> Cmd {

@@ -13,8 +13,7 @@ use tercet_formats::{Entry, Record};
 use tercet_session::check_library;
 
 use super::fit::Fit;
-use super::import::{Origin, preflight};
-use super::marker::Marker;
+use super::import::{Origin, find_progress, preflight};
 use super::protection::{self, Copying, Loss, Side};
 use super::terms::{Terms, exit_code};
 use super::{key_name, live};
@@ -76,11 +75,12 @@ pub(super) fn plan(
         }
     }
     plan.obstacles
-        .extend(Marker::check(cluster, &origin.name(), terms.merge).err().map(|it| format!("{it:#}")));
+        .extend(find_progress(cluster, &origin.name(), terms.merge).err().map(|it| format!("{it:#}")));
     let may_be_refused = !cluster.takes_writes()? || !side.allows_everything();
     let mut rehearsal = Rehearsal {
         plan,
         fit: Fit::of(cluster),
+        loads_functions: terms.loads_functions(),
         may_be_refused,
         media_types_may_be_refused: may_be_refused,
         cluster: cluster.another(),
@@ -91,11 +91,13 @@ pub(super) fn plan(
     let mut plan = rehearsal.plan;
     unread.omissions().for_each(|(what, reason)| plan.refuse(what, reason));
     let size = plan.bytes + plan.keys * Row::FIXED_WEIGHT as u64;
-    if let Some(limit) = cluster.setting::<u64>("maxmemory").ok().filter(|limit| *limit > 0) {
+    // Unlike the setting, this figure also heeds the room in the database of `tercet serve`.
+    let memory = cluster.info("memory").unwrap_or_default();
+    let number = |name: &str| memory.get(name)?.parse::<u64>().ok();
+    if let Some(limit) = number("maxmemory").filter(|limit| *limit > 0) {
         plan.exceeded_limit = (size > limit).then_some(limit);
         // With a limit, this figure is the size that counts against it.
-        let held =
-            cluster.info("memory").ok().and_then(|info| info.get("used_memory_dataset")?.parse::<u64>().ok());
+        let held = number("used_memory_dataset");
         plan.warnings.extend(held.and_then(|held| room_warning(size, held, limit)));
     }
     Ok(plan)
@@ -124,6 +126,7 @@ struct Rehearsal {
     plan: Plan,
     fit: Fit,
     cluster: Client,
+    loads_functions: bool,
     /// Whether the cluster has to be asked about each key, because it or its user does not take all writes.
     may_be_refused: bool,
     /// Whether the cluster has yet to be asked about content types. One answer holds for all of them.
@@ -157,6 +160,7 @@ impl Rehearsal {
                 Err(fit_error) => self.plan.refuse(&key_name(record.database, &record.key), fit_error),
             },
             Entry::Skipped { database, key, reason } => self.plan.refuse(&key_name(database, &key), reason),
+            Entry::Library(_) if !self.loads_functions => {}
             Entry::Library(text) => {
                 let empty = cmd("FUNCTION").arg("LOAD").arg("").clone();
                 let obstacle = if self.may_be_refused { self.cluster.obstacle(&empty)? } else { None };

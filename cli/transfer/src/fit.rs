@@ -60,7 +60,9 @@ impl Fit {
             value if value.stored_len() <= max => Ok(()),
             Value::String(_) | Value::Rope(_) => Err(FitError::String(max)),
             Value::Json(json) if json.text_len() > max => Err(FitError::String(max)),
-            _ if commands::in_pieces(record, now).any(|command| command.args_iter().any(is_too_long)) => {
+            _ if commands::in_pieces(&record.value, &record.key, now)
+                .any(|command| command.args_iter().any(is_too_long)) =>
+            {
                 Err(FitError::Element(max))
             }
             _ => Ok(()),

@@ -17,9 +17,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::dry_run::plan;
 use super::live::{self, Source};
-use super::loader::{Loaded, Loader};
-use super::marker::Marker;
+use super::loader::{Kinds, Loaded, Loader};
+use super::progress::{Progress, Stability};
 use super::protection::{self, Copying, Loss, Side};
+use super::selection::Selection;
 use super::terms::Terms;
 use super::verify::{Compared, verify, verify_users};
 use super::{VALUE_BYTES_MAX, bytes_bar, default_user, follow};
@@ -38,7 +39,7 @@ pub(super) type Omission = (&'static str, String);
 
 /// Copy keys and functions from a running Redis or Valkey, or from its files
 ///
-/// Keys keep their database and expiry. Run it again to resume an interrupted copy. Given one node of a
+/// Keys keep their database and expiry. Run it again to load what an interrupted copy lacks. Given one node of a
 /// Redis Cluster, all of it is copied. To see what changes during the copy, keyspace notifications
 /// are turned on at the source until the import ends; --follow uses replication instead if the
 /// source allows it. From another Tercet, --follow makes an empty or demoted cluster a second site,
@@ -108,7 +109,7 @@ pub fn run(args: ImportArgs) -> anyhow::Result<ExitCode> {
         return args.compare(origin, &mut cluster);
     }
     let Origin::Live(mut source) = origin else {
-        return Ok(load(origin, &mut cluster, terms.merge)?.report(terms.allow_incomplete));
+        return Ok(load(origin, &mut cluster, terms)?.report(terms.allow_incomplete));
     };
     let (mut client, mut _stand_in) = (source.seed(), None);
     let code = if args.follow && follow::is_chosen(&mut client, source.database, &mut cluster)? {
@@ -116,12 +117,15 @@ pub fn run(args: ImportArgs) -> anyhow::Result<ExitCode> {
     } else {
         // All that can refuse the import comes before its first change.
         live::check_direction(&mut source, &mut cluster)?;
-        Marker::check(&mut cluster, &source.name(), terms.merge)?;
-        let (losses, omissions) = preflight(&mut source, &mut cluster, args.copying())?;
+        let progress = find_progress(&mut cluster, &source.name(), terms.merge)?;
+        // Passwords may have been changed since the first run.
+        let copies_default = terms.default_user && !progress.is_resumed();
+        let copying = if terms.default_user && !copies_default { Copying::Users } else { args.copying() };
+        let (losses, omissions) = preflight(&mut source, &mut cluster, copying)?;
         let (warnings, options) = (protection::accept(losses, terms.allow_unprotected)?, args.options()?);
         // The operator hears of these while there is time to act, and again at the end.
         omissions.iter().for_each(|(what, reason)| eprintln!("{what} will not be loaded: {reason}"));
-        if terms.default_user {
+        if copies_default {
             _stand_in = default_user::copy(&Side::of(&mut client)?, &mut cluster)?;
         }
         let mut loaded = Loaded { warnings, ..live::import(&mut source, &mut cluster, &options)? };
@@ -208,8 +212,8 @@ pub(super) fn missing_indexes(source: &mut Client, cluster: &mut Client) -> Opti
 impl ImportArgs {
     /// Returns the options for a live import, and begins to catch the signals that stop it.
     fn options(&self) -> anyhow::Result<live::Options> {
-        let Self { follow, users, allow_reset, terms: Terms { merge, .. }, .. } = *self;
-        Ok(live::Options { follow, users, merge, allow_reset, stop: on_signal()? })
+        let Self { follow, users, allow_reset, terms, .. } = *self;
+        Ok(live::Options { follow, users, terms, allow_reset, stop: on_signal()? })
     }
 
     fn copying(&self) -> Copying {
@@ -333,6 +337,9 @@ impl Origin {
         };
         bar.reset();
         let take = |entry: Entry| {
+            if !Selection::default().has_entry(&entry) {
+                return Ok(());
+            }
             if let Entry::Record(record) = &entry
                 && let Some((part, at)) = implausible_expiry(record)
             {
@@ -369,13 +376,21 @@ fn implausible_expiry(record: &Record) -> Option<(&'static str, UnixMillis)> {
     expiries.into_iter().find_map(|(part, at)| Some((part, at.filter(|at| *at < EXPIRY_MIN)?)))
 }
 
-pub(super) fn load(origin: Origin, cluster: &mut Client, merge: bool) -> anyhow::Result<Loaded> {
-    let mut marker = Marker::check(cluster, &origin.name(), merge)?;
-    let (mut loader, mut client) = (Loader::new(cluster), cluster.another());
-    // The marker waits for the first entry, so that a damaged file changes nothing.
-    let unread = origin.read(cluster, |entry| marker.set(&mut client).and_then(|()| loader.entry(entry)))?;
-    let mut loaded = loader.finish()?;
-    marker.clear(cluster)?;
+/// Looks for earlier runs of the import from the source of this name, as [`Progress::find`] does.
+pub(super) fn find_progress(cluster: &mut Client, name: &str, merge: bool) -> anyhow::Result<Progress> {
+    Progress::find(cluster, &format!("import {name}"), Stability::Changing, merge)
+}
+
+pub(super) fn loader(cluster: &mut Client, name: &str, terms: Terms) -> anyhow::Result<Loader> {
+    let progress = find_progress(cluster, name, terms.merge)?;
+    let kinds = Kinds { functions: terms.loads_functions(), ..Kinds::ALL };
+    Ok(Loader::for_run(cluster, progress, kinds, Vec::new()))
+}
+
+pub(super) fn load(origin: Origin, cluster: &mut Client, terms: Terms) -> anyhow::Result<Loaded> {
+    let mut loader = loader(cluster, &origin.name(), terms)?;
+    let unread = origin.read(cluster, |entry| loader.entry(entry))?;
+    let mut loaded = loader.finish(terms.allow_incomplete)?;
     unread.omissions().for_each(|(what, reason)| loaded.refuse(what, reason));
     Ok(loaded)
 }

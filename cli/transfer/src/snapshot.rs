@@ -119,6 +119,9 @@ impl Snapshot {
         let (is_last, keys, media_types): (bool, Vec<Dumped>, Vec<Vec<u8>>) =
             cursor.call(client, cmd("SNAPSHOT").arg("READ").arg(&cursor.id).arg(page).arg("PARTS"))?;
         for (index, (database, key, expires_at, payload)) in keys.into_iter().enumerate() {
+            if crate::own_keys::is_own(&key) {
+                continue;
+            }
             let value = if payload.is_empty() {
                 match cursor.read_parts(client, page, index) {
                     Err(error) if error.root_cause().to_string().ends_with(&Damaged.to_string()) => {

@@ -6,9 +6,12 @@ use std::process::ExitCode;
 // A doc comment here would become the commands' help.
 #[derive(clap::Args, Clone, Copy, Debug, Default)]
 pub(crate) struct Terms {
-    /// Accept a cluster that is not empty: keys of the same name are replaced, others stay
+    /// Accept a cluster that is not empty: keys of the same name are replaced, and nothing else changes
     #[arg(long)]
     pub(crate) merge: bool,
+    /// With --merge, load the function libraries too, in place of those of the same name
+    #[arg(long)]
+    pub(crate) functions: bool,
     /// Before the first key, give the cluster's `default` the password and rules of the source's
     #[arg(long)]
     pub(crate) default_user: bool,
@@ -18,6 +21,12 @@ pub(crate) struct Terms {
     /// Exit with 0 although some data is left out
     #[arg(long)]
     pub(crate) allow_incomplete: bool,
+}
+
+impl Terms {
+    pub(crate) fn loads_functions(self) -> bool {
+        !self.merge || self.functions
+    }
 }
 
 /// Returns the exit code of a command that has run to its end, and has reported what it left out.

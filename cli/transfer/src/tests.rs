@@ -5,6 +5,7 @@ mod import;
 mod json;
 mod protection;
 mod refusals;
+mod repeats;
 mod support;
 
 use std::collections::BTreeSet;
@@ -15,8 +16,6 @@ use rand::{RngExt, SeedableRng};
 use redis::{Value, cmd};
 use tempfile::tempdir;
 use tercet_coordinator::{Busy, OpError};
-use tercet_formats::Input;
-use tercet_formats::rdb::Reader;
 
 use self::support::{Node, load, restore, testdata};
 use super::backup::{Backup, backup, claim};
@@ -25,7 +24,6 @@ use super::import::Origin;
 use super::live::{self, Source};
 use super::loader::Loader;
 use super::manifest::{DATA, Manifest, USERS};
-use super::restore::progress_key;
 
 #[test]
 fn files_of_real_servers_are_imported() {
@@ -57,7 +55,7 @@ fn search_indexes_are_loaded_last() {
     let mut loader = Loader::new(&mut target.client);
     loader.indexes(&source.client.indexes().unwrap());
     assert_eq!(target.run("FT._LIST"), Value::Array(Vec::new()));
-    assert_eq!(loader.finish().unwrap().indexes, 1);
+    assert_eq!(loader.finish(false).unwrap().indexes, 1);
     assert_eq!(target.run("FT._LIST"), source.run("FT._LIST"));
 }
 
@@ -115,8 +113,6 @@ fn collections_larger_than_the_largest_value_are_restored() {
     let mut target = Node::tercet_with_limit(128 * 1024);
     assert_eq!(restore(&mut target.client, dir.path(), false).unwrap().refused, 1);
     source.run("DEL too-long");
-    let progress = progress_key(&Manifest::verify(dir.path()).unwrap());
-    assert_eq!(target.run(&format!("DEL {progress}")), Value::Int(1));
     assert!(target.contents() == source.contents());
     assert!(target.run("DUMP stream") == source.run("DUMP stream"));
 }
@@ -144,20 +140,15 @@ fn an_interrupted_backup_keeps_its_moment_unless_the_snapshot_is_gone() {
 }
 
 #[test]
-fn a_restore_resumes_and_outlasts_a_busy_cluster() {
+fn a_restore_outlasts_a_busy_cluster() {
     let (dir, mut target) = (testdata("backup-1"), Node::tercet());
     let manifest = Manifest::verify(&dir).unwrap();
-    let mut input = Input::new(fs::File::open(dir.join(DATA)).unwrap());
-    let mut reader = Reader::new(&mut input, usize::MAX).unwrap();
-    // The library and two keys.
-    (0..3).for_each(|_| drop(reader.entry().unwrap()));
-    target.run(&format!("SET {} {}", progress_key(&manifest), reader.position()));
     let (engine, mut client) = (target.engine.clone().unwrap(), target.client.another());
     engine.fail_with(Some(OpError::Busy(Busy::Operations)));
     let restoring = std::thread::spawn(move || restore(&mut client, &dir, false).unwrap());
     while !restoring.is_finished() && target.client.info("errorstats").unwrap().is_empty() {}
     engine.fail_with(None);
-    assert_eq!(restoring.join().unwrap().keys, manifest.keys - 2);
+    assert_eq!(restoring.join().unwrap().keys, manifest.keys);
 }
 
 #[test]

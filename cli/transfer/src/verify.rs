@@ -17,6 +17,7 @@ use super::fit::Fit;
 use super::import::Origin;
 use super::live::Source;
 use super::protection::Side;
+use super::selection::Selection;
 use super::{KEYS_SHOWN_MAX, Record, key_name};
 use crate::client::Client;
 
@@ -181,7 +182,7 @@ impl Comparison {
         for database in self.target.database.map_or_else(|| cluster.databases(), |only| Ok(vec![only]))? {
             for keys in cluster.scan_shards(database) {
                 for key in keys? {
-                    if self.is_new(database, &key) {
+                    if Selection::default().has(&key) && self.is_new(database, &key) {
                         self.compared.extra += 1;
                         self.tell(format_args!("{} is only in the cluster", key_name(database, &key)));
                     }

@@ -17,7 +17,7 @@ const DATA_URL: &str = "data:;base64,";
 /// Bytes as REST writes them: as text, or as a data URL.
 #[derive(PartialEq, Eq, Hash, Deserialize)]
 #[serde(try_from = "Text")]
-pub(super) struct UrlText(pub(super) Bytes);
+pub(crate) struct UrlText(pub(crate) Bytes);
 
 impl TryFrom<Text> for UrlText {
     type Error = String;

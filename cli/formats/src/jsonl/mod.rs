@@ -17,7 +17,7 @@ use tercet_common::value::{Bloom, Field, Hash, Json, List, Score, SortedSet, Str
 use tercet_common::{UnixMillis, Value};
 use tercet_settings::text;
 
-use self::document::UrlText;
+pub(crate) use self::document::UrlText;
 use self::stream::Id;
 pub use self::stream::StreamState;
 use crate::{BEFORE_ALL, Entry, Input, Record, shown};

@@ -1,17 +1,13 @@
 //! Loads one moment of an archive into a cluster.
 
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 use std::sync::mpsc;
 
 use anyhow::{Context, ensure};
-use redis::cmd;
+use bytes::Bytes;
 use serde_json::json;
-use sha2::{Digest, Sha256};
 use tercet_archive::{BUCKETS, Catalog, Replay, Restored, RunId};
 use tercet_cli::output::{self, timestamp};
-use tercet_commands::glob::glob_match;
 use tercet_commands::rdb::restore_functions;
 use tercet_common::value::Damaged;
 use tercet_common::{Database, UnixMillis};
@@ -24,23 +20,18 @@ use super::{coverage, moment, open};
 use crate::client::Client;
 use crate::loader::{Loaded, Loader};
 use crate::protection::Side;
-use crate::restore::{RESUME_SECONDS, check_target, end, protect};
-use crate::terms::Terms;
+use crate::restore::{Scope, Started};
+use crate::selection::Selection;
 use crate::{VALUE_BYTES_MAX, bar, bytes_bar, key_name};
 
-/// The prefix of the key in database 0 that records the progress of a restore: its moment, and the number of buckets
-/// loaded. These keys are never restored themselves: a later restore would take one for its own.
-const PROGRESS_PREFIX: &str = "tercet:restore:archive:";
+/// The note in the progress that has the moment of the first run, in Unix milliseconds.
+const MOMENT: &str = "moment";
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Choice {
     /// The archive's moment: 2026-12-27T14:03:00Z, a local time, or "10 minutes ago" [default: the latest]
     #[arg(long, value_name = "MOMENT")]
     at: Option<String>,
-
-    /// Restore only the archive's keys that match this pattern, and no functions or users
-    #[arg(long = "match", value_name = "GLOB")]
-    pattern: Option<OsString>,
 
     /// Restore from this run of the archive, if a moment came twice because a clock was set back. Give one for each shard
     #[arg(long, value_name = "N", requires = "at")]
@@ -49,7 +40,7 @@ pub(crate) struct Choice {
 
 impl Choice {
     pub(crate) fn is_default(&self) -> bool {
-        self.at.is_none() && self.pattern.is_none()
+        self.at.is_none()
     }
 
     /// The moment that `--at` means at the time `now`.
@@ -58,17 +49,10 @@ impl Choice {
         parsed.transpose().context("--at")
     }
 
-    fn wants(&self, key: &[u8]) -> bool {
-        !key.starts_with(PROGRESS_PREFIX.as_bytes())
-            && self.pattern.as_ref().is_none_or(|pattern| glob_match(pattern.as_bytes(), key, false))
-    }
-
-    /// Returns the name of the key that records this restore's progress. The name depends on the text of `--at` and not
-    /// on the moment, so that "10 minutes ago" resumes with its first meaning.
-    fn progress_key(&self, archive: u64) -> String {
-        let runs = (!self.run.is_empty()).then(|| Vec::from_iter(self.run.iter().map(RunId::to_string)));
-        let hash = Sha256::digest(format!("{archive} {:?} {:?} {runs:?}", self.at, self.pattern));
-        hash[..16].iter().fold(PROGRESS_PREFIX.to_owned(), |key, byte| format!("{key}{byte:02x}"))
+    /// Returns a text that is the same for two runs of one restore. It depends on the text of `--at` and not on the
+    /// moment, so that "10 minutes ago" resumes with its first meaning.
+    fn name(&self, archive: u64) -> String {
+        format!("archive {archive} {:?} {:?}", self.at, Vec::from_iter(self.run.iter().map(RunId::to_string)))
     }
 }
 
@@ -78,12 +62,9 @@ pub(crate) fn run(
     url: &str,
     choice: &Choice,
     mut client: Option<Client>,
-    terms: Terms,
+    scope: &Scope,
 ) -> anyhow::Result<ExitCode> {
-    ensure!(
-        !terms.default_user || choice.pattern.is_none(),
-        "--match restores no users: leave out --default-user"
-    );
+    let (selection, terms) = (&scope.selection, scope.terms);
     let is_relative = choice.moment(UnixMillis::now())? != choice.moment(UnixMillis(0)).unwrap_or_default();
     let (runtime, store) = open(url)?;
     let mut catalog = runtime.block_on(Catalog::read(&store))?;
@@ -103,22 +84,13 @@ pub(crate) fn run(
     }
     let Some(mut client) = client else {
         let moment = choose(&catalog, asked)?;
-        return check(runtime.block_on(replay(&catalog, moment, choice))?, moment);
+        return check(runtime.block_on(replay(&catalog, moment, selection))?, moment);
     };
-    let progress = choice.progress_key(catalog.id.unwrap_or_default());
-    let saved: Option<String> = client.call_on(&progress, cmd("GET").arg(&progress))?;
-    let (moment, first) = match saved.and_then(|saved| serde_json::from_str(&saved).ok()) {
-        Some((moment, first)) => {
-            eprintln!("resuming after {first} of {BUCKETS} steps; to start over, delete the key {progress}");
-            (choose(&catalog, Some(moment))?, first)
-        }
-        None => {
-            check_target(&mut client, terms.merge)?;
-            (choose(&catalog, asked)?, 0)
-        }
-    };
+    let progress = scope.progress(&mut client, &choice.name(catalog.id.unwrap_or_default()))?;
+    let first_moment = progress.noted(MOMENT).and_then(tercet_commands::parse_i64).map(UnixMillis);
+    let moment = choose(&catalog, first_moment.or(asked))?;
     eprintln!("restoring {}", timestamp(moment));
-    let mut replay = runtime.block_on(replay(&catalog, moment, choice))?;
+    let mut replay = runtime.block_on(replay(&catalog, moment, selection))?;
     let users = match replay.users()? {
         Some(stored) => stored.value.ok().and_then(|value| stored_lines(&value.encode())),
         None => Some(Vec::new()),
@@ -128,45 +100,33 @@ pub(crate) fn run(
         "the archive's list of users is damaged, so it cannot tell how the data was protected: protect the cluster, and \
          add --allow-unprotected"
     );
-    let (warnings, _stand_in) = protect(&mut client, users.iter().flatten().map(Vec::as_slice), terms)?;
+    let (lines, notes) = (users.iter().flatten().map(Vec::as_slice), vec![(MOMENT, moment.0.to_string())]);
+    let Started { mut loader, warnings, _stand_in } = scope.start(&mut client, progress, lines, notes)?;
     if let Some(note) = Side::of(&mut client)?.note_for_archive().filter(|_| warnings.is_empty()) {
         eprintln!("note: {note}");
     }
-    let (mut loader, bar) =
-        (Loader::new(&mut client), bar(BUCKETS as u64, "{wide_bar} {percent} % loaded, {eta} left"));
-    let mut save = |bucket: usize| {
-        client.call_on::<()>(
-            &progress,
-            cmd("SET").arg(&progress).arg((json!([moment, bucket]).to_string(), "EX", RESUME_SECONDS)),
-        )
-    };
-    save(first)?;
+    let bar = bar(BUCKETS as u64, "{wide_bar} {percent} % loaded, {eta} left");
+    let mut media_types = Vec::new();
     // The next bucket is decoded while this one is sent. The channel has no room, so at most two are in
     // memory. An error drops its receiver, which ends the decoding.
     std::thread::scope(|scope| -> anyhow::Result<()> {
         let (sender, decoded) = mpsc::sync_channel::<anyhow::Result<Vec<Restored>>>(0);
-        scope.spawn(move || (first..BUCKETS).try_for_each(|bucket| sender.send(replay.bucket(bucket)).ok()));
-        for (bucket, keys) in (first..BUCKETS).zip(decoded) {
+        scope.spawn(move || (0..BUCKETS).try_for_each(|bucket| sender.send(replay.bucket(bucket)).ok()));
+        for (bucket, keys) in (0..BUCKETS).zip(decoded) {
             bar.set_position(bucket as u64);
             for restored in keys? {
-                load(&mut loader, restored, choice)?;
-                if loader.has_stored_all() {
-                    save(bucket)?;
-                }
+                load(&mut loader, restored, selection, &mut media_types)?;
             }
         }
         Ok(())
     })?;
-    // A resumed restore does not know which libraries and users it loaded earlier, so it lists no extra ones.
-    if choice.pattern.is_none()
-        && first == 0
-        && let Err(error) = loader.find_extras()
-    {
+    media_types.into_iter().try_for_each(|record| loader.entry(Entry::MediaType(record)))?;
+    if let Err(error) = loader.find_extras() {
         eprintln!("cannot list the cluster's function libraries and users: {error:#}");
     }
-    let loaded = Loaded { moment: Some(timestamp(moment)), warnings, ..loader.finish()? };
+    let loaded =
+        Loaded { moment: Some(timestamp(moment)), warnings, ..loader.finish(terms.allow_incomplete)? };
     bar.finish_and_clear();
-    end(&mut client, &progress, &loaded, terms)?;
     Ok(loaded.report(terms.allow_incomplete))
 }
 
@@ -180,13 +140,13 @@ fn choose(catalog: &Catalog, asked: Option<UnixMillis>) -> anyhow::Result<UnixMi
     Ok(moment)
 }
 
-async fn replay(catalog: &Catalog, moment: UnixMillis, choice: &Choice) -> anyhow::Result<Replay> {
+async fn replay(catalog: &Catalog, moment: UnixMillis, selection: &Selection) -> anyhow::Result<Replay> {
     let bar = bytes_bar(0);
     let progress = |read, total| {
         bar.set_length(total);
         bar.set_position(read);
     };
-    catalog.replay(moment, &|key| choice.wants(key), &progress).await
+    catalog.replay(moment, &|key| selection.has(key), &progress).await
 }
 
 fn check(mut replay: Replay, moment: UnixMillis) -> anyhow::Result<ExitCode> {
@@ -204,10 +164,13 @@ fn check(mut replay: Replay, moment: UnixMillis) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Gives a key of the archive to the loader. The record of a content type is added to `media_types` instead, because
+/// its key may be in a later bucket.
 fn load(
     loader: &mut Loader,
     Restored { key, value, expires_at }: Restored,
-    choice: &Choice,
+    selection: &Selection,
+    media_types: &mut Vec<Bytes>,
 ) -> anyhow::Result<()> {
     if !key.database().is_hidden() {
         let (database, key) = (key.database().get().into(), key.bytes());
@@ -219,10 +182,10 @@ fn load(
     let is_damaged = value.is_err();
     let bytes = value.map(|value| value.encode()).unwrap_or_default();
     match key.database() {
-        Database::MEDIA_TYPES if described_key(&bytes).is_some_and(|key| choice.wants(key.as_bytes())) => {
-            loader.entry(Entry::MediaType(media_types::encode(&key, &bytes).into()))?;
+        Database::MEDIA_TYPES if described_key(&bytes).is_some_and(|key| selection.has(key.as_bytes())) => {
+            media_types.push(media_types::encode(&key, &bytes).into());
         }
-        _ if choice.pattern.is_some() => {}
+        _ if selection.is_partial() => {}
         Database::MEDIA_TYPES if is_damaged => loader.refuse("a content type", Damaged),
         Database::SCRIPTS if is_damaged => loader.refuse("the list of functions", Damaged),
         Database::TRANSACTIONS if key == names::indexes() && is_damaged => {

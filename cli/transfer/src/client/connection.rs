@@ -31,6 +31,15 @@ impl Refusal {
         Self { code: "TRYAGAIN".to_owned(), text: text.to_string() }
     }
 
+    /// Returns the refusal that an `EXECABORT` gives as its cause, or else this one.
+    fn without_exec(self) -> Self {
+        let cause = self.text.split_once("because of: ").and_then(|(_, cause)| cause.split_once(' '));
+        match cause.filter(|_| self.code == "EXECABORT") {
+            Some((code, text)) => Self { code: code.to_owned(), text: text.to_owned() },
+            None => self,
+        }
+    }
+
     pub(crate) fn is_moved(&self) -> bool {
         self.code == "MOVED"
     }
@@ -136,7 +145,7 @@ impl Connection {
         Ok(connection)
     }
 
-    pub(super) fn set_timeout(&self, timeout: Duration) -> io::Result<()> {
+    pub(crate) fn set_timeout(&self, timeout: Duration) -> io::Result<()> {
         self.socket.set_timeouts(timeout)
     }
 
@@ -168,14 +177,56 @@ impl Connection {
         (0..self.send(commands)?).map(|_| self.reply()).collect()
     }
 
+    /// Runs encoded commands between MULTI and EXEC, and returns a reply for each.
+    pub(crate) fn transaction(
+        &mut self,
+        commands: impl IntoIterator<Item: AsRef<[u8]>>,
+    ) -> anyhow::Result<Vec<Reply>> {
+        Ok(self.transactions([commands])?.remove(0)?)
+    }
+
+    /// Pipelines several transactions. For each, it returns a reply for each command, or the refusal of the whole.
+    pub(crate) fn transactions(
+        &mut self,
+        transactions: impl IntoIterator<Item: IntoIterator<Item: AsRef<[u8]>>>,
+    ) -> io::Result<Vec<Result<Vec<Reply>, Refusal>>> {
+        let [multi, exec] = ["MULTI", "EXEC"].map(|name| cmd(name).get_packed_command());
+        let mut lens = Vec::new();
+        for commands in transactions {
+            self.stream.write_all(&multi)?;
+            lens.push(self.write(commands)?);
+            self.stream.write_all(&exec)?;
+        }
+        self.stream.flush()?;
+        lens.into_iter().map(|len| self.transaction_reply(len)).collect()
+    }
+
+    /// Reads the replies to MULTI, `len` commands and EXEC.
+    fn transaction_reply(&mut self, len: usize) -> io::Result<Result<Vec<Reply>, Refusal>> {
+        let replies = (0..len + 2).map(|_| self.reply()).collect::<io::Result<Vec<_>>>()?;
+        // The first refusal has the cause, while EXEC only says that there was one.
+        match replies.into_iter().try_fold(Value::Nil, |_, reply| reply) {
+            Ok(Value::Array(values)) if values.len() == len => {
+                Ok(Ok(values.into_iter().map(as_reply).collect()))
+            }
+            Ok(_) => Err(io::Error::other("EXEC has not answered each command")),
+            Err(refusal) => Ok(Err(refusal.without_exec())),
+        }
+    }
+
     /// Sends encoded commands, and returns how many.
     pub(crate) fn send(&mut self, commands: impl IntoIterator<Item: AsRef<[u8]>>) -> io::Result<usize> {
+        let count = self.write(commands)?;
+        self.stream.flush().map(|()| count)
+    }
+
+    fn write(&mut self, commands: impl IntoIterator<Item: AsRef<[u8]>>) -> io::Result<usize> {
         let mut count = 0;
         for command in commands {
             self.stream.write_all(command.as_ref())?;
             count += 1;
         }
-        self.stream.flush().map(|()| count)
+        Ok(count)
     }
 
     pub(crate) fn reply(&mut self) -> io::Result<Reply> {
@@ -185,13 +236,17 @@ impl Connection {
             first.first().copied().map_or(Ok(()), check_protocol)?;
         }
         let value = self.parser.parse_value(first.as_slice().chain(self.stream.get_mut()));
-        Ok(match value.map_err(|error| io::Error::other(error.to_string()))? {
-            Value::ServerError(error) => Err(Refusal {
-                code: error.code().to_owned(),
-                text: error.details().unwrap_or_default().to_owned(),
-            }),
-            value => Ok(value),
-        })
+        value.map(as_reply).map_err(|error| io::Error::other(error.to_string()))
+    }
+}
+
+fn as_reply(value: Value) -> Reply {
+    match value {
+        Value::ServerError(error) => Err(Refusal {
+            code: error.code().to_owned(),
+            text: error.details().unwrap_or_default().to_owned(),
+        }),
+        value => Ok(value),
     }
 }
 

@@ -1,6 +1,7 @@
 //! The RESP client of the commands that move data. It talks to Tercet and to Redis, and outlasts
 //! restarts and overload by repeating, so it is only for commands that are safe to repeat.
 
+mod batch;
 mod clock;
 mod connection;
 mod server;
@@ -15,6 +16,7 @@ use bytes::Bytes;
 use redis::{Cmd, FromRedisValue, Value, cmd};
 use tercet_retry::backoff::BackoffPolicy;
 
+pub(crate) use self::batch::WINDOW_LEN;
 pub(crate) use self::clock::Reading;
 pub use self::connection::dial;
 pub(crate) use self::connection::{Connection, Refusal, Reply, SILENCE_MAX, Stream, unless_refused};

@@ -20,7 +20,7 @@ use super::history::Reset;
 use super::source::{Found, Source, WINDOW_KEYS};
 use crate::client::Client;
 use crate::loader::{Loaded, Loader};
-use crate::marker::Marker;
+use crate::selection::Selection;
 use crate::{key_name, keys_bar};
 
 /// The size, in bytes, from which a value counts as large. Smaller values are copied whole after each change.
@@ -62,6 +62,7 @@ impl<'a> Mirror<'a> {
     pub(super) fn new(
         source: &'a mut Source,
         cluster: &mut Client,
+        loader: Loader,
         options: &Options,
     ) -> anyhow::Result<Self> {
         let tolerated = if options.allow_reset {
@@ -73,7 +74,7 @@ impl<'a> Mirror<'a> {
             source,
             cluster: cluster.another(),
             target: Target::of(cluster)?,
-            loader: Loader::new(cluster),
+            loader,
             hasher: RandomState::new(),
             tolerated,
             written: tolerated.map(|_| BTreeMap::new()),
@@ -100,15 +101,16 @@ impl<'a> Mirror<'a> {
         Ok(())
     }
 
-    /// Fails if the cluster has a key that the source lacks. When an import is resumed, nothing tells whether such a key
-    /// was deleted there or written here.
-    pub(super) fn check_leftovers(&mut self, marker: &Marker) -> anyhow::Result<()> {
+    /// Fails if the cluster has a key from an earlier run that the source lacks. Nothing tells whether the source has
+    /// deleted such a key or lost it.
+    pub(super) fn check_leftovers(&mut self) -> anyhow::Result<()> {
+        self.loader.begin()?;
         for database in
             self.source.database.map_or_else(|| self.cluster.databases(), |only| Ok(vec![only]))?
         {
             for keys in self.cluster.scan_shards(database) {
                 let mut keys = keys?;
-                keys.retain(|key| !marker.is(database, key));
+                keys.retain(|key| self.loader.has_stamp(database, key));
                 if let Some(nth) = self.source.has(database, &keys)?.iter().position(|exists| !exists) {
                     bail!(
                         "the import cannot resume, because the source lacks {}, which the cluster has. To keep such \
@@ -205,16 +207,16 @@ impl<'a> Mirror<'a> {
         self.loader.flush()
     }
 
-    pub(super) fn finish(mut self, with_users: bool) -> anyhow::Result<Loaded> {
+    pub(super) fn finish(mut self, options: &Options) -> anyhow::Result<Loaded> {
         let streams = Vec::from_iter(std::mem::take(&mut self.streams));
         self.copy_names(None, streams)?;
         let libraries = self.source.libraries()?;
         self.check_source()?;
         libraries.iter().try_for_each(|text| self.loader.library(text))?;
-        if with_users {
+        if options.users {
             self.loader.listed_users(&self.source.users()?)?;
         }
-        self.loader.finish()
+        self.loader.finish(options.terms.allow_incomplete)
     }
 
     /// Runs those `edits` of a large key in the cluster that its version there lacks. Returns `false` if that
@@ -239,7 +241,7 @@ impl<'a> Mirror<'a> {
         let is_far = |now: UnixMillis| earliest.is_none_or(|at| at.0 > now.0 + EXPIRY_MARGIN_MILLIS);
         version.expires_at = expiries().next_back().or(version.expires_at);
         Ok(is_far(self.cluster.now()?)
-            && self.loader.edit((name.0, &name.1), edits.iter().map(|edit| &edit.command[..])).is_ok()
+            && self.loader.edit((name.0, &name.1), edits.iter().map(|edit| edit.command.clone())).is_ok()
             && is_far(self.cluster.now()?))
     }
 
@@ -264,7 +266,8 @@ impl<'a> Mirror<'a> {
         let refusals = self.loader.refusals();
         self.store(name.clone(), found)?;
         self.loader.flush()?;
-        if let Some(known) = self.large.get_mut(name).filter(|_| self.loader.refusals() == refusals) {
+        let is_stored = self.loader.refusals() == refusals && self.loader.may_edit(name.0, &name.1);
+        if let Some(known) = self.large.get_mut(name).filter(|_| is_stored) {
             *known = version;
         }
         Ok(true)
@@ -280,6 +283,7 @@ impl<'a> Mirror<'a> {
     }
 
     fn copy(&mut self, node: Option<&str>, database: u64, keys: &[Bytes]) -> anyhow::Result<()> {
+        let keys = Vec::from_iter(keys.iter().filter(|key| Selection::default().has(key)).cloned());
         for keys in keys.chunks(WINDOW_KEYS) {
             let fetched = self.source.fetch(node, database, keys, &mut self.cluster)?;
             self.check_source()?;

@@ -24,10 +24,10 @@ use self::changes::Changes;
 use self::mirror::Mirror;
 pub(super) use self::source::Source;
 use self::watch::Watch;
-use super::loader::Loaded;
+use super::loader::{Loaded, Loader};
 use crate::client::{Client, retry};
 use crate::in_parallel;
-use crate::marker::Marker;
+use crate::terms::Terms;
 
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a Redis Cluster is asked for its primaries.
@@ -37,23 +37,25 @@ const TOPOLOGY_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Options {
     pub(super) follow: bool,
     pub(super) users: bool,
-    pub(super) merge: bool,
+    pub(super) terms: Terms,
     pub(super) allow_reset: bool,
     pub(super) stop: CancellationToken,
 }
 
 pub(super) fn import(source: &mut Source, cluster: &mut Client, options: &Options) -> anyhow::Result<Loaded> {
-    let mirror = Mirror::new(source, cluster, options)?;
-    let mut marker = Marker::check(cluster, &mirror.source.name(), options.merge)?;
+    let loader = crate::import::loader(cluster, &source.name(), options.terms)?;
+    let mirror = Mirror::new(source, cluster, loader, options)?;
     let mut import = Import { mirror, watches: BTreeMap::new(), follow: options.follow };
     import.watch_new_primaries()?;
-    if marker.is_resumed {
-        import.mirror.check_leftovers(&marker)?;
+    if import.mirror.loader.is_resumed() {
+        import.mirror.check_leftovers()?;
+    } else if options.terms.default_user {
+        import.mirror.loader.note_users(&import.mirror.source.users()?)?;
     }
-    marker.set(cluster)?;
     import.mirror.copy_all(&options.stop)?;
-    marker.clear(cluster)?;
     if options.follow {
+        // The record would grow for as long as the import follows.
+        import.mirror.loader.end_progress(false)?;
         eprintln!("all keys are copied; following changes. Stop the source's clients, then press Ctrl-C");
     }
     let mut refreshed_at = Instant::now();
@@ -69,12 +71,13 @@ pub(super) fn import(source: &mut Source, cluster: &mut Client, options: &Option
     }
     import.follow_topology()?;
     import.last_round()?;
-    import.mirror.finish(options.users)
+    import.mirror.finish(options)
 }
 
 /// Fails if the source follows the cluster.
 pub(super) fn check_direction(source: &mut Source, cluster: &mut Client) -> anyhow::Result<()> {
-    Mirror::new(source, cluster, &Options::default()).map(drop)
+    let loader = Loader::new(cluster);
+    Mirror::new(source, cluster, loader, &Options::default()).map(drop)
 }
 
 /// Makes the checks with which [`import`] begins, without writing to either side. Returns its warnings.

@@ -16,6 +16,7 @@ use super::history::{History, Mark, SECTIONS};
 use super::skew::{Skew, has_expiry};
 use super::topology::{Topology, redirection};
 use crate::client::{Client, Reading, Refusal, Reply, SlotMap, command_calls, info_fields, retry};
+use crate::selection::Selection;
 use crate::users::{self, Listed};
 use crate::{Record, VALUE_BYTES_MAX, keys_bar};
 
@@ -161,7 +162,9 @@ impl Source {
         for node in self.primaries() {
             for database in self.databases(&node)? {
                 for keys in self.client(&node).another().scan_all(database) {
-                    for keys in keys?.chunks(WINDOW_KEYS) {
+                    let mut keys = keys?;
+                    keys.retain(|key| Selection::default().has(key));
+                    for keys in keys.chunks(WINDOW_KEYS) {
                         self.fetch(Some(&node), database, keys, cluster)?
                             .into_iter()
                             .flatten()

@@ -9,7 +9,7 @@ use redis::{Value, cmd};
 use tempfile::tempdir;
 use tercet_harness::ports::free_port;
 
-use super::support::{Node, load, plan, testdata};
+use super::support::{Node, load, merge, plan, testdata};
 use crate::client::{Client, Server};
 use crate::export::export;
 use crate::import::{Origin, missing_indexes, refuse_bare_address};
@@ -34,7 +34,7 @@ pub(super) fn compare(redis: &Node, target: &mut Node) -> Compared {
 
 /// Runs `meanwhile` while an import follows `source`.
 pub(super) fn following(mut source: Source, target: &mut Node, meanwhile: impl FnOnce(&mut Node)) {
-    let options = live::Options { follow: true, merge: true, ..live::Options::default() };
+    let options = live::Options { follow: true, terms: merge(), ..live::Options::default() };
     let mut client = target.client.another();
     std::thread::scope(|scope| {
         let _stop = options.stop.drop_guard_ref();
@@ -341,12 +341,12 @@ fn a_user_from_whom_keys_are_hidden_cannot_copy_or_compare_a_part_unnoticed() {
     let url = format!("redis://app:pw@{}", guarded.client.address());
     let connect = || Client::connect(Server::parse(&url, None).unwrap()).unwrap();
     let restricted = || Source::whole(connect(), None).unwrap();
-    let options = live::Options { merge: true, ..live::Options::default() };
+    let options = live::Options { terms: merge(), ..live::Options::default() };
     for outcome in [
         live::import(&mut restricted(), &mut other.client, &options).map(drop),
         verify(Origin::Live(restricted().into()), &mut other.client).map(drop),
         verify(Origin::Live(whole(&other).into()), &mut connect()).map(drop),
-        crate::restore::check_target(&mut connect(), false),
+        crate::import::find_progress(&mut connect(), "", false).map(drop),
         export(&mut connect(), &tempdir().unwrap().path().join("keys.jsonl"), None).map(drop),
     ] {
         let error = format!("{:#}", outcome.unwrap_err());

@@ -9,10 +9,10 @@ use tercet_common::{Content, DataType, Database, Key};
 use tercet_coordinator::Coordinator;
 
 use super::import::{SYNC_AT_ONCE, replicated, whole};
-use super::support::{Node, tercet, testdata};
+use super::support::{Node, merge, tercet, testdata};
 use crate::import::Origin;
 use crate::live::{self, Options};
-use crate::marker::Marker;
+use crate::terms::Terms;
 
 const LIBRARY: &str = r##"FUNCTION LOAD "#!lua name=l\nredis.register_function('f', function() end)""##;
 
@@ -26,8 +26,10 @@ fn source() -> Option<(Node, String)> {
 
 /// Leaves the cluster as an import of the source with this name does that is killed after the key `a`.
 fn interrupt(target: &mut Node, name: &str) {
-    Marker::check(&mut target.client, name, false).unwrap().set(&mut target.client).unwrap();
-    target.run("SET a 1");
+    let mut loader = crate::import::loader(&mut target.client, name, Terms::default()).unwrap();
+    let value = tercet_common::Value::String("1".into());
+    loader.record(&crate::Record { database: 0, key: "a".into(), value, expires_at: None }).unwrap();
+    loader.flush().unwrap();
 }
 
 /// Imports `redis`, and runs `meanwhile` after the import has begun to watch it and before it has ended.
@@ -50,7 +52,7 @@ fn import_while(
 }
 
 fn merging() -> Options {
-    Options { merge: true, ..Options::default() }
+    Options { terms: merge(), ..Options::default() }
 }
 
 #[test]
@@ -230,10 +232,14 @@ fn a_restore_that_has_left_a_key_out_cannot_be_resumed_for_ever() {
     let (dir, mut source, mut target) =
         (tempdir().unwrap(), Node::tercet(), Node::tercet_with_limit(128 * 1024));
     source.run("SETRANGE too-long 200000 x");
+    source.run("SET fits 1");
     assert_eq!(tercet(&source, &format!("backup {}", dir.path().display())), Ok(true));
     assert_eq!(tercet(&target, &format!("restore {}", dir.path().display())), Ok(false));
-    let progress: String = target.client.call(&cmd("RANDOMKEY")).unwrap();
-    assert!(matches!(target.run(&format!("TTL {progress}")), Value::Int(1..=86_400)), "{progress}");
+    let progress: Vec<String> = target.client.call(cmd("KEYS").arg("tercet:*")).unwrap();
+    assert_eq!(progress.len(), 2, "{progress:?}");
+    for key in progress {
+        assert!(matches!(target.run(&format!("TTL {key}")), Value::Int(1..=90_000)), "{key}");
+    }
 }
 
 #[test]

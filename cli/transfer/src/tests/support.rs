@@ -21,6 +21,7 @@ use crate::export::export;
 use crate::import::Origin;
 use crate::loader::Loaded;
 use crate::protection::Copying;
+use crate::restore::Scope;
 use crate::terms::Terms;
 
 #[derive(Parser)]
@@ -33,8 +34,12 @@ enum Line {
 
 /// Runs a command of `tercet` on this cluster. Returns whether its exit code is 0, or its error.
 pub(super) fn tercet(cluster: &Node, line: &str) -> Result<bool, String> {
-    let words =
-        ["tercet"].into_iter().chain(line.split_whitespace()).chain(["--resp", cluster.client.address()]);
+    tercet_at(cluster.client.address(), line)
+}
+
+/// Like [`tercet`], for the cluster at this address.
+pub(super) fn tercet_at(address: &str, line: &str) -> Result<bool, String> {
+    let words = ["tercet"].into_iter().chain(line.split_whitespace()).chain(["--resp", address]);
     let code = match Line::try_parse_from(words).unwrap() {
         Line::Backup(args) => crate::backup::run(&args),
         Line::Export(args) => crate::export::run(&args),
@@ -44,23 +49,25 @@ pub(super) fn tercet(cluster: &Node, line: &str) -> Result<bool, String> {
     code.map(|code| code == ExitCode::SUCCESS).map_err(|error| format!("{error:#}"))
 }
 
-/// Imports files with `--merge`.
+/// Imports files with `--merge` and `--functions`.
 pub(super) fn load(origin: Origin, cluster: &mut Client) -> anyhow::Result<Loaded> {
-    crate::import::load(origin, cluster, true)
+    crate::import::load(origin, cluster, merge())
 }
 
 /// Makes a dry run with `--merge` and `--allow-unprotected`.
 pub(super) fn plan(origin: Origin, cluster: &mut Client, copying: Copying) -> anyhow::Result<Plan> {
-    crate::dry_run::plan(
-        origin,
-        cluster,
-        copying,
-        Terms { merge: true, allow_unprotected: true, ..Terms::default() },
-    )
+    crate::dry_run::plan(origin, cluster, copying, Terms { allow_unprotected: true, ..merge() })
 }
 
 pub(super) fn restore(cluster: &mut Client, dir: &Path, merge: bool) -> anyhow::Result<Loaded> {
-    crate::restore::restore(cluster, dir, Terms { merge, ..Terms::default() })
+    let mut scope = Scope::default();
+    scope.terms.merge = merge;
+    crate::restore::restore(cluster, dir, &scope)
+}
+
+/// The terms `--merge` and `--functions`.
+pub(super) fn merge() -> Terms {
+    Terms { merge: true, functions: true, ..Terms::default() }
 }
 
 pub(super) fn testdata(name: &str) -> PathBuf {
@@ -85,12 +92,9 @@ impl Node {
         let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
         let server = Server::parse(&listener.local_addr().unwrap().to_string(), None).unwrap();
         let (config, engine) = (Config { value_bytes_max, ..Config::new(Vec::new()) }, MemoryEngine::new());
-        runtime.spawn(tercet_resp::serve(
-            listener,
-            Arc::new(config),
-            Coordinator::new(engine.clone()),
-            Default::default(),
-        ));
+        let coordinator = Coordinator::new(engine.clone());
+        runtime.spawn(Box::pin(tercet_coordinator::eviction::run(coordinator.clone())));
+        runtime.spawn(tercet_resp::serve(listener, Arc::new(config), coordinator, Default::default()));
         Self { client: Client::connect(server).unwrap(), engine: Some(engine), _server: Box::new(runtime) }
     }
 
