@@ -138,20 +138,22 @@ fn survey(
         |keys: &mut dyn Iterator<Item = Bytes>| replayed.iter_mut().for_each(|all| all.extend(&mut *keys));
     match Effect::of(0, words, value_bytes_max) {
         Effect::None | Effect::Select(_) => {}
-        Effect::Function | Effect::Script(_) => Replay::new(UnixMillis(0), value_bytes_max).run(words)?,
         // The patterns of SORT name further keys.
         Effect::Call(row, _) if row.name == "sort" && words.iter().any(|word| word.contains(&b'*')) => {
             *replayed = None
         }
         Effect::Call(_, call) => note(&mut call.keys.iter().map(|used| used.key.bytes())),
         // The commands that follow would run in the wrong database.
-        Effect::Unknown { .. } if is(&words[0], "select") || is(&words[0], "swapdb") => {
+        Effect::Unknown if is(&words[0], "select") || is(&words[0], "swapdb") => {
             bail!("its arguments are not numbers of databases")
         }
-        Effect::Unknown { .. } if is_wrapper(words) => {
+        Effect::Unknown if is_wrapper(words) => {
             bail!("it is from another active replica of KeyDB: run BGREWRITEAOF, or import an RDB file")
         }
-        Effect::Unknown { keys, .. } => note(&mut keys.into_iter()),
+        Effect::Function | Effect::Script | Effect::Unknown => {
+            Replay::new(UnixMillis(0), value_bytes_max).run(words)?
+        }
+        Effect::Unsupported { keys, .. } => note(&mut keys.into_iter()),
         Effect::Flush(_) | Effect::FlushSlots(_) | Effect::Swap(..) => *replayed = None,
     }
     Ok(())

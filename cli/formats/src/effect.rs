@@ -14,6 +14,18 @@ use crate::shown;
 /// The upper bound on the size of a string during a replay, in bytes. It is twice Redis's default limit.
 const STRING_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
+/// The commands that Tercet lacks and that change only the key in their first argument: those of Redis's arrays, vector
+/// sets and dictionaries of suggestions.
+#[rustfmt::skip]
+const OF_FIRST_KEY: &[&str] = &[
+    "ardel", "ardelrange", "arinsert", "armset", "arring", "arseek", "arset",
+    "vadd", "vrem", "vsetattr",
+    "ft.sugadd", "ft.sugdel",
+];
+/// The prefixes of the commands for other types of Redis's modules. Such a key is made by a command that has it as its
+/// first argument, and no key of another type is changed.
+const MODULE_PREFIXES: &[&str] = &["cf.", "cms.", "tdigest.", "topk.", "ts."];
+
 static ROWS: LazyLock<HashMap<&[u8], &Command>> =
     LazyLock::new(|| GROUPS.iter().copied().flatten().map(|row| (row.name.as_bytes(), *row)).collect());
 
@@ -27,15 +39,17 @@ pub enum Effect {
     FlushSlots(Vec<RangeInclusive<u16>>),
     Swap(u64, u64),
     Function,
-    /// A script, with the keys that it declares. Since version 5, Redis logs a script's effects instead of the script.
-    Script(Vec<Bytes>),
+    /// A script, which may change keys that it does not declare. Since version 5, Redis logs its effects instead.
+    Script,
     /// A data command that writes. The row is that of the command, not of its subcommand.
     Call(&'static Command, Call),
-    /// A command that Tercet cannot run, with the keys that it presumably changes.
-    Unknown {
+    /// A command that Tercet cannot run, with all the keys that it may change.
+    Unsupported {
         keys: Vec<Bytes>,
         reason: String,
     },
+    /// A command of which Tercet cannot tell which keys it changes.
+    Unknown,
 }
 
 impl Effect {
@@ -54,7 +68,11 @@ impl Effect {
             return match parse(row, database, words, limits(value_bytes_max)) {
                 Ok(call) if call.only_reads() => Self::None,
                 Ok(call) => Self::Call(row, call),
-                Err(error) => Self::Unknown { keys: keys_by_row(row, words), reason: failure(row, &error) },
+                // Options that Tercet lacks may move the keys, and those of COPY and MOVE lead to another database.
+                Err(_) if row.keys.are_movable() || matches!(row.name, "copy" | "move") => Self::Unknown,
+                Err(error) => {
+                    Self::Unsupported { keys: keys_by_row(row, words), reason: failure(row, &error) }
+                }
             };
         }
         let known = match (name, args) {
@@ -70,36 +88,37 @@ impl Effect {
                 number(slot).map(|slot| Self::FlushSlots(vec![slot..=slot]))
             }
             (b"function", _) => Some(Self::Function),
-            (b"eval" | b"evalsha" | b"fcall", [_, count, rest @ ..]) => {
-                number(count).map(|count| Self::Script(rest.iter().take(count).cloned().collect()))
-            }
+            (b"eval" | b"evalsha" | b"fcall", _) => Some(Self::Script),
             (b"multi" | b"exec" | b"ping" | b"replconf" | b"publish" | b"spublish", _) => Some(Self::None),
             (b"script" | b"cluster", _) => Some(Self::None),
-            // A dictionary of suggestions is a key. The other search commands name an index.
-            (b"ft.sugadd" | b"ft.sugdel", _) => None,
+            (_, [key, ..]) if changes_only_first_key(name) => Some(Self::Unsupported {
+                keys: vec![key.clone()],
+                reason: format!("it was written by the command {}, which Tercet does not have", shown(name)),
+            }),
+            // The other search commands name an index.
             _ if name.starts_with(b"ft.") || name.starts_with(b"_ft.") => Some(Self::None),
             _ => None,
         };
-        known.unwrap_or_else(|| Self::Unknown {
-            keys: Vec::from_iter(args.first().cloned()),
-            reason: format!("it was written by the command {}, which Tercet does not have", shown(name)),
-        })
+        known.unwrap_or(Self::Unknown)
     }
 
     /// Returns the keys that the command names and may change, each with its database. `selected` is the database in
-    /// which the command runs.
+    /// which the command runs. A script and an unknown command give none, although they may change any.
     pub fn written_keys(&self, selected: u64) -> Vec<(u64, Bytes)> {
         match self {
             Self::Call(_, call) => {
                 let written = call.keys.iter().filter(|used| used.access != Access::Read);
                 written.map(|used| (used.key.database().get().into(), used.key.bytes())).collect()
             }
-            Self::Script(keys) | Self::Unknown { keys, .. } => {
-                keys.iter().map(|key| (selected, key.clone())).collect()
-            }
+            Self::Unsupported { keys, .. } => keys.iter().map(|key| (selected, key.clone())).collect(),
             _ => Vec::new(),
         }
     }
+}
+
+fn changes_only_first_key(name: &[u8]) -> bool {
+    OF_FIRST_KEY.iter().any(|known| name == known.as_bytes())
+        || MODULE_PREFIXES.iter().any(|prefix| name.starts_with(prefix.as_bytes()))
 }
 
 pub(crate) fn limits(value_bytes_max: usize) -> Limits {

@@ -128,7 +128,7 @@ fn commands_reach_keys_of_the_base_that_they_do_not_name() {
 }
 
 #[test]
-fn keys_of_unknown_commands_are_skipped_until_they_are_replaced() {
+fn keys_of_unsupported_commands_are_skipped_until_they_are_replaced() {
     for (script, expected) in [
         ("PEXPIREAT v 9; FT.CREATE a; PUBLISH a b", "0:a=1 0:v?"),
         ("RENAME v a", "0:a?"),
@@ -141,6 +141,16 @@ fn keys_of_unknown_commands_are_skipped_until_they_are_replaced() {
     ] {
         assert_eq!(contents(&[&aof(&format!("SET a 1; VADD v x; {script}"))]), expected, "{script}");
     }
+}
+
+#[test]
+fn an_aof_is_refused_at_a_command_whose_keys_are_not_known() {
+    for command in ["ZMOVE a b m", "NEWFLUSH", "COPY a a DB 1 NEW", "SORT a NEW STORE b"] {
+        let error = check(&[&aof(&format!("SET a 1; {command}"))]).err().unwrap();
+        assert!(error.contains("at byte 27: Tercet cannot tell which keys"), "{command}: {error}");
+    }
+    assert_eq!(contents(&[&aof("TS.ADD t 1 1; ARSET a 0 x; MSET b 1 c")]), "0:a? 0:b? 0:c? 0:t?");
+    assert_eq!(contents(&[&aof("ZADD a 1 m; ZUNIONSTORE b 1 a NEW")]), "0:a=… 0:b?");
 }
 
 #[test]

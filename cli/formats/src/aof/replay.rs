@@ -4,7 +4,7 @@
 //! (`SET k 1 PXAT yesterday`, `PERSIST k`), a flush would delete keys that are not the file's, and
 //! a command whose reply is lost could not be repeated.
 //!
-//! A key that an unknown command has written is *skipped*: we keep the reason instead of a value.
+//! A key that an unsupported command has written is *skipped*: we keep the reason instead of a value.
 //! So is every key that is computed from it, until it is deleted or overwritten.
 
 use std::collections::{BTreeMap, HashMap};
@@ -17,7 +17,7 @@ use tercet_common::{Database, Key, UnixMillis, Value};
 
 use crate::command::is;
 use crate::effect::{Effect, failure, limits};
-use crate::{Entry, Record};
+use crate::{Entry, Record, shown};
 
 /// The time at which commands run. Nothing has expired by then: Redis logs each expiry as a deletion.
 const FROZEN: UnixMillis = UnixMillis(0);
@@ -80,7 +80,7 @@ impl Replay {
                 }
             }
             Effect::Function => self.function(&words[1..])?,
-            Effect::Script(_) => {
+            Effect::Script => {
                 bail!("it is a script, as Redis before 5 logs them: run BGREWRITEAOF, or import an RDB file")
             }
             Effect::Call(row, mut call) => {
@@ -93,7 +93,12 @@ impl Replay {
                     }
                 }
             }
-            Effect::Unknown { keys, reason } => {
+            Effect::Unknown => bail!(
+                "Tercet cannot tell which keys this {} changes: run BGREWRITEAOF, or import an RDB file or the \
+                 running server",
+                shown(&words[0])
+            ),
+            Effect::Unsupported { keys, reason } => {
                 for key in keys {
                     let held = self.keys(self.selected).entry(key).or_insert_with(|| Err(reason.clone()));
                     if held.is_ok() {

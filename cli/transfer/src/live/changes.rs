@@ -12,10 +12,10 @@ use tercet_formats::replication::{Command, Position, is_wrapper};
 use super::skew::Skew;
 use crate::VALUE_BYTES_MAX;
 
-/// The most bytes of edit commands that are kept between two rounds. Beyond that, only the names of changed keys are
-/// kept, and those keys are copied whole.
+/// The most bytes of commands that are kept between two rounds. Beyond that, an edited key is copied whole, and an
+/// unknown command has all keys copied.
 const EDIT_BYTES_MAX: usize = 128 * 1024 * 1024;
-/// The bytes that are counted for each edit in addition to its command.
+/// The bytes that are counted for each edit, and for each word of an unknown command, in addition to their own.
 const EDIT_OVERHEAD_BYTES: usize = 64;
 /// The commands that change a part of one key and have the same result in Tercet as at the source, so that they can be
 /// passed on instead of copying the key.
@@ -40,6 +40,8 @@ pub(super) struct Changes {
     pub(super) emptied: BTreeSet<Option<u64>>,
     /// Whether the databases in `emptied` may also have gained keys that are not named in `keys`, as after SWAPDB.
     pub(super) is_refilled: bool,
+    /// The commands whose keys only the source can tell, each with its database. See [`Self::note_keys`].
+    pub(super) unknown: Vec<(u64, Vec<Bytes>)>,
     /// How far the replication stream has been read.
     pub(super) position: Option<Position>,
     edit_bytes: usize,
@@ -96,6 +98,12 @@ impl Changes {
                 self.emptied.extend([Some(a), Some(b)]);
                 self.is_refilled = true;
             }
+            Effect::Unknown if self.edit_bytes < EDIT_BYTES_MAX => {
+                self.edit_bytes +=
+                    command.words.iter().map(|word| word.len() + EDIT_OVERHEAD_BYTES).sum::<usize>();
+                self.unknown.push((selected, command.words.clone()));
+            }
+            Effect::Unknown | Effect::Script => self.note_gap(),
             _ => {}
         }
         let mut edit = edit(command, offset).filter(|_| self.edit_bytes < EDIT_BYTES_MAX);
@@ -108,6 +116,11 @@ impl Changes {
                 (change, _) => *change = Change::Unknown,
             }
         }
+    }
+
+    /// Notes keys that may have changed in any way.
+    pub(super) fn note_keys(&mut self, database: u64, keys: impl IntoIterator<Item = Bytes>) {
+        self.keys.extend(keys.into_iter().map(|key| ((database, key), Change::Unknown)));
     }
 
     /// Records that a part of the stream was missed, so that any database may have lost or gained keys.

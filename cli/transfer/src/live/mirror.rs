@@ -10,7 +10,7 @@ use std::hash::{BuildHasher, RandomState};
 use anyhow::{bail, ensure};
 use bytes::Bytes;
 use tercet_common::{UnixMillis, Value};
-use tercet_formats::Entry;
+use tercet_formats::{Entry, shown};
 use tokio_util::sync::CancellationToken;
 
 use super::Options;
@@ -42,6 +42,8 @@ pub(super) struct Mirror<'a> {
     written: Option<BTreeMap<u64, HashSet<u64>>>,
     /// Hashes of the keys that were named as not loaded, so that each is named once.
     skipped: HashSet<u64>,
+    /// The names of the unknown commands for which the source has told no keys, so that each is reported once.
+    keyless: HashSet<Vec<u8>>,
     /// Large keys, with their version once they have changed.
     large: HashMap<Name, Option<Version>>,
     /// Streams with consumer groups. They are copied again at the end, because reading entries
@@ -79,6 +81,7 @@ impl<'a> Mirror<'a> {
             tolerated,
             written: tolerated.map(|_| BTreeMap::new()),
             skipped: HashSet::new(),
+            keyless: HashSet::new(),
             large: HashMap::new(),
             streams: BTreeSet::new(),
         };
@@ -149,7 +152,8 @@ impl<'a> Mirror<'a> {
 
     /// Brings the cluster up to date with the `changes` that were seen on the source's `node`: deletes flushed
     /// keys, passes on the edits of large keys, and copies the other changed keys again.
-    pub(super) fn apply(&mut self, node: &str, changes: Changes) -> anyhow::Result<()> {
+    pub(super) fn apply(&mut self, node: &str, mut changes: Changes) -> anyhow::Result<()> {
+        self.resolve_unknown(node, &mut changes)?;
         changes.emptied.iter().try_for_each(|database| self.prune(*database, None))?;
         if changes.is_refilled {
             let is_emptied =
@@ -175,6 +179,38 @@ impl<'a> Mirror<'a> {
             changed.extend((!is_done).then_some(name));
         }
         self.copy_names(Some(node), changed)
+    }
+
+    /// Asks `node` for the keys of the commands that Tercet does not know, and adds them to the changes. If it names
+    /// none for a command, any key may have changed.
+    fn resolve_unknown(&mut self, node: &str, changes: &mut Changes) -> anyhow::Result<()> {
+        let (commands, mut named) = (std::mem::take(&mut changes.unknown), BTreeSet::new());
+        for ((database, words), keys) in commands.iter().zip(self.source.keys_of(node, &commands)?) {
+            let Some(keys) = keys else {
+                if self.keyless.insert(words[0].to_ascii_lowercase()) {
+                    eprintln!(
+                        "{node} does not tell which keys {} changes, so all keys are copied again after each call",
+                        shown(&words[0])
+                    );
+                }
+                changes.note_gap();
+                continue;
+            };
+            named.extend(keys.iter().cloned());
+            changes.note_keys(*database, keys);
+        }
+        if named.is_empty() {
+            return Ok(());
+        }
+        // Like MOVE, a command may have made one of its keys in another database.
+        let named = Vec::from_iter(named);
+        for database in self.source.databases(node)? {
+            for keys in named.chunks(WINDOW_KEYS) {
+                let exist = self.source.has(database, keys)?;
+                changes.note_keys(database, keys.iter().zip(exist).filter(|it| it.1).map(|it| it.0.clone()));
+            }
+        }
+        Ok(())
     }
 
     /// Deletes the keys that this import has written and the source no longer has. `None` stands

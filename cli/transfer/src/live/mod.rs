@@ -1,8 +1,9 @@
 //! Imports from a running server: copies every key, then again those that changed meanwhile.
 //!
 //! Replication and notifications only tell us *which* keys have changed; the values are read with
-//! DUMP. So a round can be repeated, commands that Tercet lacks do no harm, and a key that expires
-//! here while the source renews it comes back. Large keys are the exception: see [`mirror`].
+//! DUMP. So a round can be repeated, the source can be asked for the keys of a command that Tercet lacks,
+//! and a key that expires here while the source renews it comes back. Large keys are the
+//! exception: see [`mirror`].
 
 mod changes;
 mod direction;

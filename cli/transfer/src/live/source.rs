@@ -317,6 +317,29 @@ impl Source {
         Ok((found, history, offset))
     }
 
+    /// Asks a node which keys each command names. The answer is `None` if the command names none, or the node does not
+    /// tell.
+    pub(super) fn keys_of(
+        &mut self,
+        node: &str,
+        commands: &[(u64, Vec<Bytes>)],
+    ) -> anyhow::Result<Vec<Option<Vec<Bytes>>>> {
+        let question = |(_, words): &(u64, Vec<Bytes>)| {
+            let words = Vec::from_iter(words.iter().map(|word| &word[..]));
+            cmd("COMMAND").arg("GETKEYS").arg(words).get_packed_command()
+        };
+        let questions = Vec::from_iter(commands.iter().map(question));
+        let mut answers = Vec::new();
+        for window in questions.chunks(WINDOW_KEYS) {
+            let replies = self.client(node).retry(|connection| Ok(connection.pipeline(window)?))?;
+            answers.extend(replies.into_iter().map(|reply| {
+                let keys = Vec::<Vec<u8>>::from_redis_value(reply.ok()?).ok()?;
+                (!keys.is_empty()).then(|| keys.into_iter().map(Bytes::from).collect())
+            }));
+        }
+        Ok(answers)
+    }
+
     /// Whether each of the keys exists.
     pub(super) fn has(&mut self, database: u64, keys: &[Bytes]) -> anyhow::Result<Vec<bool>> {
         let answers = self.ask(None, database, keys, |key| vec![on("EXISTS", key)])?;

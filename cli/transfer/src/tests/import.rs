@@ -242,6 +242,28 @@ fn following_misses_no_flush_and_deletes_only_the_sources_keys() {
 }
 
 #[test]
+fn following_misses_no_key_of_a_command_that_tercet_does_not_know() {
+    let renamed = ["SMOVE", "MOVE", "FLUSHDB"]
+        .map(|name| ["--rename-command".into(), name.into(), format!("NEW{name}")]);
+    let flags = Vec::from_iter(renamed.iter().flatten().map(String::as_str).chain(SYNC_AT_ONCE));
+    for rule in ["+command", "-command"] {
+        let (Some(mut redis), mut target) = (Node::redis(&flags), Node::tercet()) else { return };
+        redis.run(&format!("ACL SETUSER default {rule}"));
+        // An argument that is no key must not be taken for one.
+        target.run("SET job own");
+        following(whole(&redis), &mut target, |target| {
+            for lines in
+                ["SADD waiting job other", "NEWSMOVE waiting active job", "NEWMOVE active 5", "NEWFLUSHDB"]
+            {
+                replicated(&mut redis, lines);
+                let Compared { different, missing, extra, .. } = compare(&redis, target);
+                assert_eq!((different, missing, extra), (0, 0, 1), "{rule} {lines}");
+            }
+        });
+    }
+}
+
+#[test]
 fn edits_of_a_large_key_are_passed_on_without_copying_it_again() {
     let Some(mut redis) = Node::redis(&SYNC_AT_ONCE) else { return };
     let mut target = Node::tercet();
