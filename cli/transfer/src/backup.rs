@@ -12,6 +12,7 @@ use tercet_cli::output;
 
 use super::manifest::{DATA, INDEXES, MANIFEST, Manifest, PROGRESS, USERS, read_json, write_json};
 use super::rdb_writer::{ResumePoint, Writer};
+use super::selection::Selection;
 use super::snapshot::{Snapshot, is_gone};
 use super::terms::exit_code;
 use super::{keys_bar, write_whole};
@@ -27,6 +28,8 @@ const ATTEMPTS: usize = 3;
 pub struct BackupArgs {
     /// A new or empty directory
     dir: PathBuf,
+    #[command(flatten)]
+    selection: Selection,
     /// Exit with 0 although damaged keys are left out
     #[arg(long)]
     allow_incomplete: bool,
@@ -39,16 +42,16 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<ExitCode> {
         !tercet_archive::is_mistaken_path(&args.dir.to_string_lossy()),
         "a backup goes to a local directory; if you do mean a directory of that name, begin it with ./"
     );
-    let manifest = backup(&mut args.cluster.connect()?, &args.dir)?;
+    let manifest = backup(&mut args.cluster.connect()?, &args.dir, &args.selection)?;
     output::print(&manifest);
     Ok(exit_code(manifest.damaged.is_empty(), args.allow_incomplete))
 }
 
-pub(super) fn backup(client: &mut Client, dir: &Path) -> anyhow::Result<Manifest> {
+pub(super) fn backup(client: &mut Client, dir: &Path, selection: &Selection) -> anyhow::Result<Manifest> {
     let _lock = claim(dir)?;
     let mut attempt = 1;
     loop {
-        match Backup::open(client, dir)?.complete(client) {
+        match Backup::open(client, dir, selection)?.complete(client) {
             Err(error) if is_gone(&error) && attempt < ATTEMPTS => eprintln!("{error}; starting over"),
             result => return result,
         }
@@ -87,6 +90,7 @@ pub(super) fn claim(dir: &Path) -> anyhow::Result<Claim> {
 struct Progress {
     snapshot: Snapshot,
     file: ResumePoint,
+    pattern: Option<String>,
 }
 
 fn save(dir: &Path, progress: Option<Progress>) -> anyhow::Result<()> {
@@ -95,13 +99,14 @@ fn save(dir: &Path, progress: Option<Progress>) -> anyhow::Result<()> {
 
 pub(super) struct Backup<'a> {
     dir: &'a Path,
+    selection: &'a Selection,
     snapshot: Snapshot,
     writer: Writer,
 }
 
 impl<'a> Backup<'a> {
     /// Resumes the backup in a claimed directory, or begins one.
-    pub(super) fn open(client: &mut Client, dir: &'a Path) -> anyhow::Result<Self> {
+    pub(super) fn open(client: &mut Client, dir: &'a Path, selection: &'a Selection) -> anyhow::Result<Self> {
         let progress: Option<Progress> = read_json(&dir.join(PROGRESS))?;
         let data = File::options()
             .read(true)
@@ -110,29 +115,44 @@ impl<'a> Backup<'a> {
             .truncate(false)
             .mode(0o600)
             .open(dir.join(DATA))?;
-        if let Some(Progress { snapshot, file }) = progress {
+        if let Some(Progress { snapshot, file, pattern }) = progress {
+            ensure!(
+                pattern == selection.shown(),
+                "{} holds an unfinished backup with another --match: choose a new directory",
+                dir.display()
+            );
             eprintln!("resuming the backup of {} after {} keys", snapshot.moment, snapshot.keys_read);
-            return Ok(Self { dir, snapshot, writer: Writer::resume(data, file)? });
+            return Ok(Self { dir, selection, snapshot, writer: Writer::resume(data, file)? });
         }
         let mut writer = Writer::new(data)?;
-        client.libraries()?.iter().try_for_each(|text| writer.library(text))?;
-        let mut users = client.users()?.join(&b'\n');
+        let (mut users, mut indexes) = (client.users()?, Vec::new());
+        if selection.is_partial() {
+            // This line tells a restore how the keys were protected.
+            users.retain(|line| line.starts_with(b"user default "));
+        } else {
+            client.libraries()?.iter().try_for_each(|text| writer.library(text))?;
+            indexes = client.indexes()?;
+        }
+        let mut users = users.join(&b'\n');
         users.push(b'\n');
         write_whole(&dir.join(USERS), |mut file| Ok(file.write_all(&users)?))?;
-        let indexes = client.indexes()?;
         // An earlier attempt may have saved indexes, so its file is overwritten even if there are none any more.
         if !indexes.is_empty() || dir.join(INDEXES).exists() {
             write_whole(&dir.join(INDEXES), |mut file| Ok(file.write_all(&indexes)?))?;
         }
-        Ok(Self { dir, snapshot: Snapshot::begin(client)?, writer })
+        Ok(Self { dir, selection, snapshot: Snapshot::begin(client)?, writer })
     }
 
     pub(super) fn copy_page(&mut self, client: &mut Client) -> anyhow::Result<()> {
         save(
             self.dir,
-            Some(Progress { snapshot: self.snapshot.clone(), file: self.writer.resume_point()? }),
+            Some(Progress {
+                snapshot: self.snapshot.clone(),
+                file: self.writer.resume_point()?,
+                pattern: self.selection.shown(),
+            }),
         )?;
-        let copied = self.snapshot.read_page(client, &mut self.writer);
+        let copied = self.snapshot.read_page(client, self.selection, &mut self.writer);
         if copied.as_ref().is_err_and(is_gone) {
             self.snapshot.end(client);
             save(self.dir, None)?;
@@ -147,7 +167,7 @@ impl<'a> Backup<'a> {
             bar.set_position(self.snapshot.keys_read);
         }
         self.writer.finish()?;
-        let manifest = Manifest::seal(self.dir, self.snapshot.clone())?;
+        let manifest = Manifest::seal(self.dir, self.snapshot.clone(), self.selection.shown())?;
         std::fs::remove_file(self.dir.join(PROGRESS))?;
         self.snapshot.end(client);
         Ok(manifest)

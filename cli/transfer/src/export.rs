@@ -15,6 +15,7 @@ use tercet_common::Value;
 use tercet_coordinator::status::describe_key;
 
 use super::rdb_writer::Writer;
+use super::selection::Selection;
 use super::snapshot::{Sink, Snapshot, left_out, moments};
 use super::terms::exit_code;
 use super::{Record, json, keys_bar, write_whole};
@@ -25,6 +26,8 @@ use crate::client::{Client, ClusterAt, Refusal, unless_refused};
 pub struct ExportArgs {
     /// FILE.rdb, FILE.jsonl, or - for JSON lines on standard output
     file: PathBuf,
+    #[command(flatten)]
+    selection: Selection,
     /// Exit with 0 although the file lacks damaged keys, or data that its format cannot hold
     #[arg(long)]
     allow_incomplete: bool,
@@ -116,14 +119,21 @@ impl fmt::Display for Exported {
 pub fn run(args: &ExportArgs) -> anyhow::Result<ExitCode> {
     let mut client = args.cluster.connect()?;
     let exported = if args.file == Path::new("-") {
-        json_lines(&mut client, io::stdout().lock()).inspect(|exported| eprintln!("{exported}"))?
+        json_lines(&mut client, &args.selection, io::stdout().lock())
+            .inspect(|exported| eprintln!("{exported}"))?
     } else {
-        export(&mut client, &args.file, args.server).inspect(|exported| _ = output::print(exported))?
+        export(&mut client, &args.file, &args.selection, args.server)
+            .inspect(|exported| _ = output::print(exported))?
     };
     Ok(exit_code(exported.is_complete(), args.allow_incomplete))
 }
 
-pub(super) fn export(client: &mut Client, path: &Path, server: Option<Server>) -> anyhow::Result<Exported> {
+pub(super) fn export(
+    client: &mut Client,
+    path: &Path,
+    selection: &Selection,
+    server: Option<Server>,
+) -> anyhow::Result<Exported> {
     match path.extension().and_then(|extension| extension.to_str()) {
         Some("rdb") => write_whole(path, |file| {
             let mut writer = Writer::new(file)?;
@@ -132,9 +142,11 @@ pub(super) fn export(client: &mut Client, path: &Path, server: Option<Server>) -
                 Some(Server::Newer) => Trailers::Short,
                 Some(Server::Older) => Trailers::Long,
             };
-            client.libraries()?.iter().try_for_each(|text| writer.library(text))?;
+            if !selection.is_partial() {
+                client.libraries()?.iter().try_for_each(|text| writer.library(text))?;
+            }
             let mut sink = ForRedis { writer, not_exported: Vec::new(), need_redis_8_8: Vec::new() };
-            let exported = copy(client, &mut sink)?;
+            let exported = copy(client, selection, &mut sink)?;
             sink.writer.finish()?;
             let keys = exported.keys - sink.not_exported.len() as u64;
             Ok(Exported {
@@ -144,7 +156,7 @@ pub(super) fn export(client: &mut Client, path: &Path, server: Option<Server>) -
                 ..exported
             })
         }),
-        Some("jsonl" | "ndjson" | "json") => write_whole(path, |file| json_lines(client, file)),
+        Some("jsonl" | "ndjson" | "json") => write_whole(path, |file| json_lines(client, selection, file)),
         _ => bail!("the file's name must end in .rdb or .jsonl, which chooses the format"),
     }
 }
@@ -176,10 +188,13 @@ impl Sink for ForRedis {
     }
 }
 
-fn json_lines(client: &mut Client, out: impl Write) -> anyhow::Result<Exported> {
+fn json_lines(client: &mut Client, selection: &Selection, out: impl Write) -> anyhow::Result<Exported> {
     let mut lines = json::Lines { out: BufWriter::new(out), began: client.now()?, media_types: 0 };
-    let libraries = unless_refused(client.libraries(), Refusal::is_permanent)?;
-    let mut exported = copy(client, &mut lines)?;
+    let libraries = match selection.is_partial() {
+        true => Some(Vec::new()),
+        false => unless_refused(client.libraries(), Refusal::is_permanent)?,
+    };
+    let mut exported = copy(client, selection, &mut lines)?;
     lines.out.flush()?;
     exported.leave_out("function libraries", libraries.map(|all| all.len()));
     exported.leave_out("content types", Some(lines.media_types));
@@ -196,13 +211,13 @@ fn count_indexes(client: &mut Client) -> anyhow::Result<Option<usize>> {
     Ok(names.map(|names| names.len()))
 }
 
-fn copy(client: &mut Client, sink: &mut impl Sink) -> anyhow::Result<Exported> {
+fn copy(client: &mut Client, selection: &Selection, sink: &mut impl Sink) -> anyhow::Result<Exported> {
     let bar = keys_bar(client.total_key_estimate());
-    let indexes = count_indexes(client)?;
+    let indexes = if selection.is_partial() { Some(0) } else { count_indexes(client)? };
     let mut snapshot = Snapshot::begin(client)?;
     let mut result = Ok(());
     while result.is_ok() && !snapshot.is_done() {
-        result = snapshot.read_page(client, sink);
+        result = snapshot.read_page(client, selection, sink);
         bar.set_position(snapshot.keys_read);
     }
     snapshot.end(client);

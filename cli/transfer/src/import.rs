@@ -61,8 +61,10 @@ pub struct ImportArgs {
     /// Copy nothing, but report all that the import would, and the source's commands that Tercet lacks
     #[arg(long, conflicts_with_all = ["follow", "verify"])]
     dry_run: bool,
+    #[command(flatten)]
+    selection: Selection,
     /// Copy the source's users too, except `default`
-    #[arg(long)]
+    #[arg(long, conflicts_with = "pattern")]
     users: bool,
     #[command(flatten)]
     terms: Terms,
@@ -88,6 +90,10 @@ pub struct ImportArgs {
 pub fn run(args: ImportArgs) -> anyhow::Result<ExitCode> {
     let terms = args.terms;
     ensure!(args.users || !terms.default_user, "--default-user needs --users");
+    ensure!(
+        !terms.functions || !args.selection.is_partial(),
+        "--match copies no functions: leave out --functions"
+    );
     let server = args.source_server()?;
     let target = args.cluster.server().context(Unreached)?;
     if let Some((source, mut cluster)) = args.second_site(server.as_ref(), &target) {
@@ -112,7 +118,7 @@ pub fn run(args: ImportArgs) -> anyhow::Result<ExitCode> {
         return Ok(load(origin, &mut cluster, terms)?.report(terms.allow_incomplete));
     };
     let (mut client, mut _stand_in) = (source.seed(), None);
-    let code = if args.follow && follow::is_chosen(&mut client, source.database, &mut cluster)? {
+    let code = if args.follow && follow::is_chosen(&mut client, source.limitation(), &mut cluster)? {
         args.follow_as_site(client, &mut cluster).map(tercet_cli::exit::done)?
     } else {
         // All that can refuse the import comes before its first change.
@@ -156,9 +162,14 @@ pub(super) fn preflight(
     if copying == Copying::UsersAndDefault {
         theirs.default_for(&ours)?;
     }
-    let mut losses = theirs.losses(&ours, copying, Some("--users --default-user"));
+    let mut losses =
+        theirs.losses(&ours, copying, (!source.selection.is_partial()).then_some("--users --default-user"));
+    losses.retain(|loss| !source.selection.is_partial() || matches!(loss, Loss::Protection(_)));
     losses.extend(limit_warning(&mut seed, cluster).map(Loss::Other));
-    let mut omissions = Vec::from_iter(missing_indexes(&mut seed, cluster));
+    let mut omissions = Vec::new();
+    if !source.selection.is_partial() {
+        omissions.extend(missing_indexes(&mut seed, cluster));
+    }
     // The statistics may be forbidden, which is no reason to fail.
     let calls = source.command_calls().unwrap_or_default();
     if calls.iter().any(|(name, calls)| name.contains("expiremember") && *calls > 0) {
@@ -254,7 +265,8 @@ impl ImportArgs {
     /// Clients of the source and of the cluster, if the cluster is to follow as a second site. That needs fewer rights
     /// than any other import, so it is tried first. The other imports report all errors.
     fn second_site(&self, source: Option<&Server>, cluster: &Server) -> Option<(Client, Client)> {
-        let source = Client::new(source.filter(|server| self.follow && server.database.is_none())?.clone());
+        let follows_all = self.follow && !self.selection.is_partial();
+        let source = Client::new(source.filter(|server| follows_all && server.database.is_none())?.clone());
         let mut cluster = Client::new(cluster.clone());
         follow::can_read_spool(&source, &mut cluster).then_some((source, cluster))
     }
@@ -283,7 +295,10 @@ impl ImportArgs {
     }
 
     fn origin(&self, server: Option<Server>, cluster: &mut Client) -> anyhow::Result<Origin> {
-        let Some(server) = server else { return Origin::files(Path::new(&self.source)) };
+        let Some(server) = server else {
+            let path = Path::new(&self.source);
+            return Ok(Origin::Files(path.to_owned(), Part::open_all(path)?, self.selection.clone()));
+        };
         let database = server.database;
         let mut client = Client::connect(server)?;
         let is_apart = client.find_shards()?.addresses().is_disjoint(&cluster.slots().addresses());
@@ -291,28 +306,39 @@ impl ImportArgs {
             is_apart && client.info("server")?.get("run_id") != cluster.info("server")?.get("run_id"),
             "the source is also the target: name the cluster with --resp"
         );
-        let source =
+        let mut source =
             if self.one_node { Source::node(client, database) } else { Source::whole(client, database)? };
+        source.selection = self.selection.clone();
         Ok(Origin::Live(Box::new(source)))
     }
 }
 
 /// Where the keys come from.
 pub(super) enum Origin {
-    /// The path that the user has given, and the files there.
-    Files(PathBuf, Vec<Part>),
+    /// The path that the user has given, the files there, and the keys to take from them.
+    Files(PathBuf, Vec<Part>, Selection),
     Live(Box<Source>),
 }
 
 impl Origin {
+    #[cfg(test)]
     pub(super) fn files(path: &Path) -> anyhow::Result<Self> {
-        Ok(Self::Files(path.to_owned(), Part::open_all(path)?))
+        Ok(Self::Files(path.to_owned(), Part::open_all(path)?, Selection::default()))
+    }
+
+    pub(super) fn selection(&self) -> &Selection {
+        match self {
+            Self::Files(.., selection) => selection,
+            Self::Live(source) => &source.selection,
+        }
     }
 
     /// Returns a text that is the same for two runs of one import.
     pub(super) fn name(&self) -> String {
         match self {
-            Self::Files(path, parts) => format!("{} {}", path.display(), Dataset::stored_len(parts)),
+            Self::Files(path, parts, selection) => {
+                format!("{} {} {:?}", path.display(), Dataset::stored_len(parts), selection.pattern)
+            }
             Self::Live(source) => source.name(),
         }
     }
@@ -324,8 +350,8 @@ impl Origin {
         cluster: &mut Client,
         mut take: impl FnMut(Entry) -> anyhow::Result<()>,
     ) -> anyhow::Result<Unread> {
-        let parts = match self {
-            Self::Files(_, parts) => parts,
+        let (parts, selection) = match self {
+            Self::Files(_, parts, selection) => (parts, selection),
             Self::Live(mut source) => return source.read(cluster, &mut take).map(|()| Unread::default()),
         };
         let len = Dataset::stored_len(&parts);
@@ -333,11 +359,11 @@ impl Origin {
         let dataset = Dataset::check(parts, VALUE_BYTES_MAX, &|bytes| bar.inc(bytes))?;
         let unread = Unread {
             unfinished: dataset.unfinished().map(str::to_owned),
-            has_indexes: dataset.has_indexes(),
+            has_indexes: dataset.has_indexes() && !selection.is_partial(),
         };
         bar.reset();
         let take = |entry: Entry| {
-            if !Selection::default().has_entry(&entry) {
+            if !selection.has_entry(&entry) {
                 return Ok(());
             }
             if let Entry::Record(record) = &entry

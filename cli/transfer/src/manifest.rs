@@ -33,8 +33,9 @@ const FORMAT: u32 = 1;
 
 #[derive(Debug, Serialize, Deserialize, derive_more::Display)]
 #[display(
-    "the backup is {}: {keys} keys as of {}{}",
+    "the backup is {}: {keys} keys{} as of {}{}",
     if damaged.is_empty() { "complete" } else { "INCOMPLETE" },
+    pattern.as_ref().map(|pattern| format!(" that match {pattern}")).unwrap_or_default(),
     moments(moment, last_moment.as_deref()),
     left_out(damaged)
 )]
@@ -45,6 +46,9 @@ pub(super) struct Manifest {
     #[serde(skip_serializing_if = "Option::is_none")]
     last_moment: Option<String>,
     pub(super) keys: u64,
+    /// The pattern of `--match`. With one, the backup has no functions, no search indexes, and only the user `default`.
+    #[serde(rename = "match", skip_serializing_if = "Option::is_none")]
+    pattern: Option<String>,
     /// The keys that were left out because they are damaged.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) damaged: Vec<String>,
@@ -53,13 +57,14 @@ pub(super) struct Manifest {
 
 impl Manifest {
     /// Marks the files in `dir` as a complete backup.
-    pub(super) fn seal(dir: &Path, snapshot: Snapshot) -> anyhow::Result<Self> {
+    pub(super) fn seal(dir: &Path, snapshot: Snapshot, pattern: Option<String>) -> anyhow::Result<Self> {
         let Snapshot { moment, last_moment, keys_read: keys, damaged, .. } = snapshot;
         let manifest = Self {
             format: FORMAT,
             moment,
             last_moment,
             keys,
+            pattern,
             damaged,
             sha256: checksums(dir, dir.join(INDEXES).exists())?,
         };

@@ -98,6 +98,7 @@ pub(super) fn restore(client: &mut Client, dir: &Path, scope: &Scope) -> anyhow:
     }
     let loaded = loader.finish(scope.terms.allow_incomplete)?;
     let mut loaded = Loaded { moment: Some(manifest.moment), warnings, ..loaded };
+    // The list does not tell whether a damaged key matches, so all of them count.
     manifest.damaged.iter().for_each(|key| loaded.refuse(key, "it was damaged, so the backup lacks it"));
     Ok(loaded)
 }

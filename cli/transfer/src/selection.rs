@@ -22,6 +22,11 @@ impl Selection {
         self.pattern.is_some()
     }
 
+    /// The pattern as reports and files show it.
+    pub(crate) fn shown(&self) -> Option<String> {
+        self.pattern.as_ref().map(|pattern| pattern.as_bytes().escape_ascii().to_string())
+    }
+
     /// Whether this key is copied. The [keys of a load](own_keys) never are, since a later one would take them for its
     /// own.
     pub(crate) fn has(&self, key: &[u8]) -> bool {

@@ -11,6 +11,7 @@ use tercet_common::value::Damaged;
 use tercet_common::{DataType, UnixMillis, Value};
 use tercet_coordinator::status::describe_key;
 
+use super::selection::Selection;
 use super::{Record, VALUE_BYTES_MAX, in_parallel};
 use crate::client::{Client, Connection, Refusal, covers_once, retry};
 
@@ -110,7 +111,12 @@ impl Snapshot {
         self.frontends.iter().all(|cursor| cursor.next_page.is_none())
     }
 
-    pub(super) fn read_page(&mut self, client: &mut Client, sink: &mut impl Sink) -> anyhow::Result<()> {
+    pub(super) fn read_page(
+        &mut self,
+        client: &mut Client,
+        selection: &Selection,
+        sink: &mut impl Sink,
+    ) -> anyhow::Result<()> {
         let frontends = &mut self.frontends;
         let next = frontends.iter().enumerate().find_map(|(nth, cursor)| Some((nth, cursor.next_page?)));
         let Some((nth, page)) = next else { return Ok(()) };
@@ -119,7 +125,7 @@ impl Snapshot {
         let (is_last, keys, media_types): (bool, Vec<Dumped>, Vec<Vec<u8>>) =
             cursor.call(client, cmd("SNAPSHOT").arg("READ").arg(&cursor.id).arg(page).arg("PARTS"))?;
         for (index, (database, key, expires_at, payload)) in keys.into_iter().enumerate() {
-            if crate::own_keys::is_own(&key) {
+            if !selection.has(&key) {
                 continue;
             }
             let value = if payload.is_empty() {
@@ -141,7 +147,10 @@ impl Snapshot {
             })?;
             self.keys_read += 1;
         }
-        media_types.iter().try_for_each(|record| sink.media_type(record))?;
+        media_types
+            .iter()
+            .filter(|record| selection.has_media_type(record))
+            .try_for_each(|record| sink.media_type(record))?;
         cursor.next_page = (!is_last).then_some(page + 1);
         Ok(())
     }

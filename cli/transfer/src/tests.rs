@@ -6,6 +6,7 @@ mod json;
 mod protection;
 mod refusals;
 mod repeats;
+mod selection;
 mod support;
 
 use std::collections::BTreeSet;
@@ -17,9 +18,8 @@ use redis::{Value, cmd};
 use tempfile::tempdir;
 use tercet_coordinator::{Busy, OpError};
 
-use self::support::{Node, load, restore, testdata};
-use super::backup::{Backup, backup, claim};
-use super::export::export;
+use self::support::{Node, backup, export, load, restore, testdata};
+use super::backup::{Backup, claim};
 use super::import::Origin;
 use super::live::{self, Source};
 use super::loader::Loader;
@@ -124,7 +124,8 @@ fn an_interrupted_backup_keeps_its_moment_unless_the_snapshot_is_gone() {
         let before = source.contents();
         {
             let _lock = claim(dir.path()).unwrap();
-            let mut interrupted = Backup::open(&mut source.client, dir.path()).unwrap();
+            let all = super::selection::Selection::default();
+            let mut interrupted = Backup::open(&mut source.client, dir.path(), &all).unwrap();
             // The first page has database 0, and leaves the others unread.
             interrupted.copy_page(&mut source.client).unwrap();
             assert!(

@@ -17,7 +17,6 @@ use super::fit::Fit;
 use super::import::Origin;
 use super::live::Source;
 use super::protection::Side;
-use super::selection::Selection;
 use super::{KEYS_SHOWN_MAX, Record, key_name};
 use crate::client::Client;
 
@@ -73,6 +72,7 @@ pub(super) fn verify(mut origin: Origin, cluster: &mut Client) -> anyhow::Result
         seen: HashSet::new(),
         compared: Compared::default(),
     };
+    comparison.target.selection = origin.selection().clone();
     if let Some(unfinished) = origin.read(cluster, |entry| comparison.entry(entry))?.unfinished {
         comparison.compared.missing += 1;
         comparison.tell(format_args!("the end of the AOF cannot be compared: {unfinished}"));
@@ -182,7 +182,7 @@ impl Comparison {
         for database in self.target.database.map_or_else(|| cluster.databases(), |only| Ok(vec![only]))? {
             for keys in cluster.scan_shards(database) {
                 for key in keys? {
-                    if Selection::default().has(&key) && self.is_new(database, &key) {
+                    if self.target.selection.has(&key) && self.is_new(database, &key) {
                         self.compared.extra += 1;
                         self.tell(format_args!("{} is only in the cluster", key_name(database, &key)));
                     }

@@ -97,9 +97,10 @@ pub(super) fn can_read_spool(source: &Client, cluster: &mut Client) -> bool {
 }
 
 /// Whether the cluster is to follow the source's stream. Otherwise the keys are copied one by one, as from Redis.
+/// `limitation` says why only a part of the source is wanted, if that is so.
 pub(super) fn is_chosen(
     source: &mut Client,
-    database: Option<u64>,
+    limitation: Option<&str>,
     cluster: &mut Client,
 ) -> anyhow::Result<bool> {
     if !source.is_tercet()? {
@@ -109,8 +110,8 @@ pub(super) fn is_chosen(
     let status = unless_refused(Status::of(cluster), |refusal| refusal.code == "NOPERM")?;
     // Copying would write the old site's keys over those of a promoted cluster.
     let is_site = !takes_writes || status.as_ref().is_some_and(|it| it.cursor.is_some());
-    let obstacle = if database.is_some() {
-        "the URL names one database"
+    let obstacle = if let Some(limitation) = limitation {
+        limitation
     } else if source.slots().is_sharded() || cluster.slots().is_sharded() {
         "one of the two has several shards (`tercet shards 1` joins them)"
     } else if is_too_old(source)? || is_too_old(cluster)? {

@@ -20,7 +20,6 @@ use super::history::Reset;
 use super::source::{Found, Source, WINDOW_KEYS};
 use crate::client::Client;
 use crate::loader::{Loaded, Loader};
-use crate::selection::Selection;
 use crate::{key_name, keys_bar};
 
 /// The size, in bytes, from which a value counts as large. Smaller values are copied whole after each change.
@@ -319,7 +318,7 @@ impl<'a> Mirror<'a> {
     }
 
     fn copy(&mut self, node: Option<&str>, database: u64, keys: &[Bytes]) -> anyhow::Result<()> {
-        let keys = Vec::from_iter(keys.iter().filter(|key| Selection::default().has(key)).cloned());
+        let keys = Vec::from_iter(keys.iter().filter(|key| self.source.selection.has(key)).cloned());
         for keys in keys.chunks(WINDOW_KEYS) {
             let fetched = self.source.fetch(node, database, keys, &mut self.cluster)?;
             self.check_source()?;

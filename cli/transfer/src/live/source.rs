@@ -45,6 +45,8 @@ pub(crate) struct Source {
     shards: Option<SlotMap>,
     /// The only database to read, or `None` to read all.
     pub(crate) database: Option<u64>,
+    /// The keys to read.
+    pub(crate) selection: Selection,
     /// Whether the source has PEXPIRETIME. Before Redis 7, an expiry can only be read as a time to live.
     has_expiretime: bool,
     /// The skew of each node's clock, when it was last read.
@@ -88,7 +90,13 @@ impl Source {
 
     /// Returns a text that is the same whenever these keys are read from this address.
     pub(crate) fn name(&self) -> String {
-        format!("{} {:?}", self.seed.address(), self.database)
+        format!("{} {:?} {:?}", self.seed.address(), self.database, self.selection.pattern)
+    }
+
+    /// Says why only a part of the source is read, if that is so.
+    pub(crate) fn limitation(&self) -> Option<&'static str> {
+        let of_pattern = self.selection.is_partial().then_some("--match chooses keys");
+        self.database.map(|_| "the URL names one database").or(of_pattern)
     }
 
     pub(super) fn history(&mut self) -> &mut History {
@@ -163,7 +171,7 @@ impl Source {
             for database in self.databases(&node)? {
                 for keys in self.client(&node).another().scan_all(database) {
                     let mut keys = keys?;
-                    keys.retain(|key| Selection::default().has(key));
+                    keys.retain(|key| self.selection.has(key));
                     for keys in keys.chunks(WINDOW_KEYS) {
                         self.fetch(Some(&node), database, keys, cluster)?
                             .into_iter()
@@ -179,9 +187,12 @@ impl Source {
     }
 
     /// Returns the source texts of the function libraries on all primaries. Each is asked, because a library may have
-    /// been loaded on some only.
+    /// been loaded on some only. A source with a pattern gives none.
     pub(super) fn libraries(&mut self) -> anyhow::Result<BTreeSet<Vec<u8>>> {
         let mut texts = BTreeSet::new();
+        if self.selection.is_partial() {
+            return Ok(texts);
+        }
         for node in self.primaries() {
             texts.extend(self.client(&node).libraries()?);
         }

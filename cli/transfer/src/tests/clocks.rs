@@ -8,8 +8,7 @@ use tercet_common::UnixMillis;
 use tercet_common::time::Reference;
 
 use super::import::{SYNC_AT_ONCE, compare, following, replicated, whole};
-use super::support::{Node, load, plan, restore};
-use crate::backup::backup;
+use super::support::{Node, backup, load, plan, restore};
 use crate::import::Origin;
 use crate::manifest::DATA;
 use crate::protection::Copying;

@@ -9,9 +9,8 @@ use redis::{Value, cmd};
 use tempfile::tempdir;
 use tercet_harness::ports::free_port;
 
-use super::support::{Node, load, merge, plan, testdata};
+use super::support::{Node, export, load, merge, plan, testdata};
 use crate::client::{Client, Server};
-use crate::export::export;
 use crate::import::{Origin, missing_indexes, refuse_bare_address};
 use crate::live::{self, Source};
 use crate::loader::Loaded;

@@ -4,9 +4,7 @@ use std::fs;
 
 use tempfile::tempdir;
 
-use super::support::{Node, load, restore, testdata};
-use crate::backup::backup;
-use crate::export::export;
+use super::support::{Node, backup, export, load, restore, testdata};
 use crate::import::Origin;
 
 fn with_documents() -> Node {

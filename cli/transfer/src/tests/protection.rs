@@ -4,8 +4,7 @@ use redis::{Value, cmd};
 use tempfile::tempdir;
 
 use super::import::{SYNC_AT_ONCE, following, replicated, whole};
-use super::support::{Node, load, plan, restore, tercet};
-use crate::backup::backup;
+use super::support::{Node, backup, load, plan, restore, tercet};
 use crate::client::{Client, Server};
 use crate::import::Origin;
 use crate::live::{self, Source};

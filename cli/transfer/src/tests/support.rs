@@ -17,11 +17,13 @@ use tercet_harness::tools::skip_without;
 
 use crate::client::{Client, Server};
 use crate::dry_run::Plan;
-use crate::export::export;
+use crate::export::Exported;
 use crate::import::Origin;
 use crate::loader::Loaded;
+use crate::manifest::Manifest;
 use crate::protection::Copying;
 use crate::restore::Scope;
+use crate::selection::Selection;
 use crate::terms::Terms;
 
 #[derive(Parser)]
@@ -68,6 +70,18 @@ pub(super) fn restore(cluster: &mut Client, dir: &Path, merge: bool) -> anyhow::
 /// The terms `--merge` and `--functions`.
 pub(super) fn merge() -> Terms {
     Terms { merge: true, functions: true, ..Terms::default() }
+}
+
+pub(super) fn backup(cluster: &mut Client, dir: &Path) -> anyhow::Result<Manifest> {
+    crate::backup::backup(cluster, dir, &Selection::default())
+}
+
+pub(super) fn export(
+    cluster: &mut Client,
+    path: &Path,
+    server: Option<crate::export::Server>,
+) -> anyhow::Result<Exported> {
+    crate::export::export(cluster, path, &Selection::default(), server)
 }
 
 pub(super) fn testdata(name: &str) -> PathBuf {
