@@ -167,10 +167,14 @@ fn read_part(
     mut take: impl FnMut(Item<'_>) -> anyhow::Result<()>,
 ) -> anyhow::Result<Option<u64>> {
     let start = input.peek(BLANK_BYTES_MAX)?;
-    let is_json = start.trim_ascii_start().starts_with(b"{");
+    let first = start.trim_ascii_start().first().copied();
     let start = &start[..start.len().min(START_BYTES)];
     match start {
-        _ if is_json => {
+        _ if first == Some(b'[') => {
+            jsonl::array::read(input, value_bytes_max, |entry| take(Item::Entry(entry)))?;
+            return Ok(None);
+        }
+        _ if first == Some(b'{') => {
             jsonl::read(input, value_bytes_max, |entry| take(Item::Entry(entry)))?;
             return Ok(None);
         }

@@ -323,6 +323,32 @@ fn errors_name_the_cause_and_the_position() {
 }
 
 #[test]
+fn a_json_array_is_read_whole_or_refused() {
+    let a = r#"{"key":{"base64":"YQ=="},"type":"string","value":"],\"}\\"}"#;
+    let b = r#"{"key":"b","type":"string","value":"2"}"#;
+    let compact = format!("[{a},{b}]");
+    let pretty = format!("{:#}\n", compact.parse::<serde_json::Value>().unwrap());
+    for text in [&compact, &pretty, &format!("\u{feff}\r\n[{a}]\n[]\n[ {b} ]")] {
+        assert_eq!(contents(&[text.as_bytes()]), r#"0:a=],"}\ 0:b=2"#, "{text}");
+    }
+    for len in 1..compact.len() {
+        assert!(check(&[&compact.as_bytes()[..len]]).err().unwrap().contains("cut off"), "{len}");
+    }
+    for (text, expected) in [
+        ("[]".to_owned(), "it is an empty array"),
+        ("[1]".to_owned(), r#"at byte 1: "1" is out of place"#),
+        (format!("[{b},]"), r#"at byte 41: "]" is out of place"#),
+        (format!("[{b}{b}]"), r#"at byte 40: "{" is out of place"#),
+        (format!("[{b}]{b}"), r#"at byte 41: "{" is out of place"#),
+        (format!(r#"[{b},{{"ttl":1}}]"#), "record 2, at byte 41: unknown field `ttl`"),
+        (format!(r#"[{{"key":"{}"}}]"#, "k".repeat(MAX)), "record 1, at byte 1: it is longer than"),
+    ] {
+        let error = check(&[text.as_bytes()]).err().unwrap();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
 fn json_lines_are_read_however_they_were_saved() {
     let a = r#"{"key":{"base64":"YQ=="},"type":"string","value":"é\"}"}"#;
     let b = r#"{"key":"b","type":"string","value":"2"}"#;

@@ -1,6 +1,7 @@
 //! Reads the JSON lines that `tercet export` writes, and the documents that REST returns. Both are
 //! described in `cli/transfer/FORMATS.md#json-lines`.
 
+pub(crate) mod array;
 mod document;
 mod stream;
 
@@ -105,36 +106,56 @@ pub(crate) fn read(
         if input.read_until(b'\n', &mut lines)? == 0 {
             return Ok(());
         }
-        let mut depth = i64::from(lines.trim_ascii() == b"{");
-        while depth > 0
-            && let len @ 1.. = input.read_until(b'\n', &mut lines)?
-        {
-            depth += braces_opened(&lines[lines.len() - len..]);
-            number += 1;
+        if lines.trim_ascii() == b"{" {
+            let mut braces = Braces { depth: 1, ..Braces::default() };
+            while braces.depth > 0
+                && let len @ 1.. = input.read_until(b'\n', &mut lines)?
+            {
+                lines[lines.len() - len..].iter().for_each(|byte| _ = braces.feed(*byte));
+                number += 1;
+            }
         }
         ensure!(lines.len() < line_bytes_max, "{}: it is longer than {line_bytes_max} bytes", place());
-        // REST ends a document with no line break, so a file may have several on one line.
-        for line in serde_json::Deserializer::from_slice(&lines).into_iter() {
-            let (record, media_type) = line.map_err(syntax_error).and_then(record).with_context(place)?;
-            take(Entry::Record(Box::new(record)))?;
-            media_type.map(Entry::MediaType).into_iter().try_for_each(&mut take)?;
-        }
+        take_records(&lines, place, &mut take)?;
     }
 }
 
-/// Returns the number of opening braces in a line minus the number of closing ones, ignoring those inside strings.
-fn braces_opened(line: &[u8]) -> i64 {
-    let (mut bytes, mut opened, mut in_string) = (line.iter(), 0, false);
-    while let Some(byte) = bytes.next() {
+/// Gives the entries of each record in `text` to `take`. `place` says in an error where the text is.
+fn take_records(
+    text: &[u8],
+    place: impl Fn() -> String,
+    take: &mut impl FnMut(Entry) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    // REST ends a document with no line break, so a file may have several on one line.
+    for line in serde_json::Deserializer::from_slice(text).into_iter() {
+        let (record, media_type) = line.map_err(syntax_error).and_then(record).with_context(&place)?;
+        take(Entry::Record(Box::new(record)))?;
+        media_type.map(Entry::MediaType).into_iter().try_for_each(&mut *take)?;
+    }
+    Ok(())
+}
+
+/// Counts the open braces of a JSON text, ignoring those inside strings.
+#[derive(Default)]
+struct Braces {
+    depth: i64,
+    is_in_string: bool,
+    is_escaped: bool,
+}
+
+impl Braces {
+    /// Takes the next byte, and returns the number of braces that are open after it.
+    fn feed(&mut self, byte: u8) -> i64 {
         match byte {
-            b'\\' => _ = bytes.next(),
-            b'"' => in_string = !in_string,
-            b'{' if !in_string => opened += 1,
-            b'}' if !in_string => opened -= 1,
+            _ if self.is_escaped => self.is_escaped = false,
+            b'\\' => self.is_escaped = true,
+            b'"' => self.is_in_string = !self.is_in_string,
+            b'{' if !self.is_in_string => self.depth += 1,
+            b'}' if !self.is_in_string => self.depth -= 1,
             _ => {}
         }
+        self.depth
     }
-    opened
 }
 
 fn syntax_error(error: serde_json::Error) -> anyhow::Error {
