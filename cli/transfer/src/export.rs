@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use redis::cmd;
 use serde::Serialize;
 use tercet_cli::output;
@@ -28,6 +29,9 @@ pub struct ExportArgs {
     file: PathBuf,
     #[command(flatten)]
     selection: Selection,
+    /// Replace the file if it exists
+    #[arg(long)]
+    overwrite: bool,
     /// Exit with 0 although the file lacks damaged keys, or data that its format cannot hold
     #[arg(long)]
     allow_incomplete: bool,
@@ -122,7 +126,7 @@ pub fn run(args: &ExportArgs) -> anyhow::Result<ExitCode> {
         json_lines(&mut client, &args.selection, io::stdout().lock())
             .inspect(|exported| eprintln!("{exported}"))?
     } else {
-        export(&mut client, &args.file, &args.selection, args.server)
+        export(&mut client, (&args.file, args.overwrite), &args.selection, args.server)
             .inspect(|exported| _ = output::print(exported))?
     };
     Ok(exit_code(exported.is_complete(), args.allow_incomplete))
@@ -130,12 +134,12 @@ pub fn run(args: &ExportArgs) -> anyhow::Result<ExitCode> {
 
 pub(super) fn export(
     client: &mut Client,
-    path: &Path,
+    (path, overwrite): (&Path, bool),
     selection: &Selection,
     server: Option<Server>,
 ) -> anyhow::Result<Exported> {
     match path.extension().and_then(|extension| extension.to_str()) {
-        Some("rdb") => write_whole(path, |file| {
+        Some("rdb") => write_file(path, overwrite, |file| {
             let mut writer = Writer::new(file)?;
             writer.trailers = match server {
                 None => Trailers::Guarded,
@@ -156,9 +160,34 @@ pub(super) fn export(
                 ..exported
             })
         }),
-        Some("jsonl" | "ndjson" | "json") => write_whole(path, |file| json_lines(client, selection, file)),
+        Some("jsonl" | "ndjson" | "json") => {
+            write_file(path, overwrite, |file| json_lines(client, selection, file))
+        }
         _ => bail!("the file's name must end in .rdb or .jsonl, which chooses the format"),
     }
+}
+
+/// Writes the file whole or not at all. Without `overwrite`, it replaces only an empty file, such as `mktemp` makes.
+fn write_file(
+    path: &Path,
+    overwrite: bool,
+    write: impl FnOnce(File) -> anyhow::Result<Exported>,
+) -> anyhow::Result<Exported> {
+    let check = || {
+        let has_content = path.metadata().is_ok_and(|meta| meta.len() > 0);
+        ensure!(
+            overwrite || !has_content,
+            "{} exists: choose another name, or add --overwrite",
+            path.display()
+        );
+        Ok(())
+    };
+    write_whole(path, |file| {
+        check()?;
+        let exported = write(file)?;
+        // The file may have been made while the export ran.
+        check().map(|()| exported)
+    })
 }
 
 /// An RDB writer that leaves out Bloom filters and lists their keys, since one of them would make Redis refuse the

@@ -168,11 +168,25 @@ fn an_export_fails_if_its_file_lacks_anything() {
         let mut source = Node::tercet();
         source.run(command);
         for (name, is_complete) in ["all.rdb", "all.jsonl"].into_iter().zip(complete) {
-            let line = format!("export {}", dir.path().join(name).display());
+            let line = format!("export --overwrite {}", dir.path().join(name).display());
             assert_eq!(tercet(&source, &line), Ok(is_complete), "{name} after {command}");
             assert_eq!(tercet(&source, &format!("{line} --allow-incomplete")), Ok(true));
         }
     }
+}
+
+#[test]
+fn an_export_replaces_a_file_only_on_request() {
+    let (dir, source) = (tempdir().unwrap(), Node::tercet());
+    for path in ["old.rdb", "old.jsonl"].map(|name| dir.path().join(name)) {
+        fs::write(&path, "precious").unwrap();
+        let line = format!("export {}", path.display());
+        assert!(tercet(&source, &line).unwrap_err().ends_with("add --overwrite"));
+        assert_eq!(fs::read(&path).unwrap(), b"precious");
+        assert_eq!(tercet(&source, &format!("{line} --overwrite")), Ok(true));
+        assert_ne!(fs::read(&path).unwrap(), b"precious");
+    }
+    assert_eq!(dir.path().read_dir().unwrap().count(), 2);
 }
 
 #[test]

@@ -81,7 +81,7 @@ pub(super) fn export(
     path: &Path,
     server: Option<crate::export::Server>,
 ) -> anyhow::Result<Exported> {
-    crate::export::export(cluster, path, &Selection::default(), server)
+    crate::export::export(cluster, (path, false), &Selection::default(), server)
 }
 
 pub(super) fn testdata(name: &str) -> PathBuf {
