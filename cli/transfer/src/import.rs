@@ -24,7 +24,7 @@ use super::selection::Selection;
 use super::terms::Terms;
 use super::verify::{Compared, verify, verify_users};
 use super::{VALUE_BYTES_MAX, bytes_bar, default_user, follow};
-use crate::client::{Client, ClusterAt, Server, info_fields, is_url};
+use crate::client::{Client, ClusterAt, Server, is_url};
 
 /// The earliest plausible expiry time, in January 1970. A smaller number is more likely a time to live, or a sign for
 /// "never".
@@ -165,6 +165,7 @@ pub(super) fn preflight(
     let mut losses =
         theirs.losses(&ours, copying, (!source.selection.is_partial()).then_some("--users --default-user"));
     losses.retain(|loss| !source.selection.is_partial() || matches!(loss, Loss::Protection(_)));
+    losses.extend(databases_warning(source).map(Loss::Other));
     losses.extend(limit_warning(&mut seed, cluster).map(Loss::Other));
     let mut omissions = Vec::new();
     if !source.selection.is_partial() {
@@ -178,16 +179,35 @@ pub(super) fn preflight(
     Ok((losses, omissions))
 }
 
-/// Returns a warning if the source has a `maxmemory` and the cluster has none. It asks with INFO, because managed
-/// servers forbid CONFIG. A server that does not tell gives `None`.
-fn limit_warning(source: &mut Client, cluster: &mut Client) -> Option<String> {
-    let memory = |server: &mut Client| {
-        server.ask::<String>(cmd("INFO").arg("memory")).ok().flatten().map(|text| info_fields(&text))
+/// Returns a warning if the source's URL names one database, and others have keys too. Applications' URLs often end in
+/// `/0`.
+fn databases_warning(source: &mut Source) -> Option<String> {
+    let named = |(database, keys): (u64, Option<u64>)| match keys {
+        Some(keys) => format!("{database} (keys: {keys})"),
+        None => database.to_string(),
     };
-    let theirs = memory(source)?;
-    let limit = theirs.get("maxmemory").filter(|limit| limit.as_str() != "0")?;
-    let policy = theirs.get("maxmemory_policy").map_or("noeviction", String::as_str);
-    (memory(cluster)?.get("maxmemory")?.as_str() == "0").then(|| {
+    let (only, others) = (source.database?, Vec::from_iter(source.other_databases().into_iter().map(named)));
+    (!others.is_empty()).then(|| {
+        format!(
+            "the URL names database {only}, so these databases are left out: {}. To import all, name none",
+            others.join(", ")
+        )
+    })
+}
+
+/// Returns a warning if the source has a `maxmemory` and the cluster has none. A server that does not tell gives `None`.
+fn limit_warning(source: &mut Client, cluster: &mut Client) -> Option<String> {
+    // Managed servers forbid CONFIG. INFO is only the second choice, because `tercet serve` shows its database's room
+    // there.
+    let setting = |server: &mut Client, name: &str| {
+        server
+            .setting::<String>(name)
+            .ok()
+            .or_else(|| server.info("memory").ok()?.remove(&name.replace('-', "_")))
+    };
+    let limit = setting(source, "maxmemory").filter(|limit| limit != "0")?;
+    let policy = setting(source, "maxmemory-policy").unwrap_or_else(|| "noeviction".to_owned());
+    (setting(cluster, "maxmemory")? == "0").then(|| {
         format!(
             "the source limits the size of its data, but the cluster does not: to do so, give it the settings \
              `maxmemory` and `maxmemory-policy`, which are {} and {} at {}",

@@ -160,6 +160,24 @@ impl Source {
         self.database.map_or_else(|| self.client(node).databases(), |only| Ok(vec![only]))
     }
 
+    /// Returns the databases that may have keys and are not read, because the user chose another. Each comes with its
+    /// number of keys, if the source tells that.
+    pub(crate) fn other_databases(&mut self) -> BTreeMap<u64, Option<u64>> {
+        let mut others = BTreeMap::new();
+        let Some(only) = self.database else { return others };
+        for node in self.primaries() {
+            let client = self.client(&node);
+            // The user may lack the right to ask, which is no reason to fail.
+            for database in client.databases().unwrap_or_default().into_iter().filter(|it| *it != only) {
+                let count = client.call_in::<u64>(database, &cmd("DBSIZE")).ok();
+                let sum = others.entry(database).or_insert(Some(0));
+                *sum = sum.zip(count).map(|(sum, count)| sum.saturating_add(count));
+            }
+        }
+        others.retain(|_, count| *count != Some(0));
+        others
+    }
+
     /// Gives all keys and libraries to `take`, without regard to what changes meanwhile.
     pub(crate) fn read(
         &mut self,

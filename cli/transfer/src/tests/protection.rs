@@ -103,6 +103,25 @@ fn a_limit_on_the_size_of_the_data_is_missed_until_the_cluster_has_one() {
 }
 
 #[test]
+fn the_databases_that_a_url_leaves_out_are_named() {
+    for mut source in Node::open_redis(&[]).into_iter().chain([Node::tercet()]) {
+        let mut target = Node::tercet();
+        let mut warnings = |source: &Node, database| {
+            let mut source = Source::whole(source.client.another(), database).unwrap();
+            preflight(&mut source, &mut target.client, Copying::NoUsers).unwrap().concat()
+        };
+        source.run("MSET a 1 b 1 c 1 d 1");
+        assert_eq!(warnings(&source, Some(0)), "");
+        for line in ["MOVE a 2", "MOVE b 2", "MOVE c 11"] {
+            source.run(line);
+        }
+        let warning = warnings(&source, Some(0));
+        assert!(warning.contains("left out: 2 (keys: 2), 11 (keys: 1)."), "{warning}");
+        assert_eq!(warnings(&source, None), "");
+    }
+}
+
+#[test]
 fn the_cluster_is_closed_before_the_first_key_arrives() {
     let Some(mut redis) = Node::redis(&[]) else { return };
     redis.run("SET order 17");
