@@ -88,6 +88,10 @@ async fn a_flush_is_undone_although_the_frontend_has_crashed() {
     client.call(&["FUNCTION", "LOAD", &library.replace("=l", "=later").replace("'f'", "'g'")]).await;
     client.command("ACL SETUSER bob").await;
     let report = json(&[&restore[..], &["--merge"]].concat()).await.unwrap();
+    assert_eq!(report[0]["not_merged"], serde_json::json!(["functions", "indexes", "users"]));
+    assert_eq!(client.command("ACL DELUSER ann").await, Reply::Integer(0));
+    let report =
+        json(&[&restore[..], &["--merge", "--users", "--functions", "--indexes"]].concat()).await.unwrap();
     assert_eq!(report[0]["extras"], serde_json::json!(["function library later", "user bob"]));
     for (line, expected) in [
         ("DBSIZE", 1108),

@@ -40,6 +40,7 @@ mod other_users;
 mod pages;
 mod readme;
 mod recovery;
+mod repeats;
 mod rest;
 mod roles;
 mod scripts;

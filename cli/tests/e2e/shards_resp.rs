@@ -10,7 +10,7 @@ use crate::support::resp::{Client, Reply};
 use crate::support::{Cluster, DEADLINE};
 
 /// A client of the frontend that serves this key.
-async fn client_of(cluster: &Cluster, key: &str) -> Client {
+pub(crate) async fn client_of(cluster: &Cluster, key: &str) -> Client {
     let mut client = cluster.client().await;
     assert!(matches!(client.routed(&format!("EXISTS {key}")).await, Reply::Integer(_)));
     client
