@@ -59,7 +59,7 @@ impl Notifications {
         // If the thread has ended, its error is waiting.
         let _ = self.ask.send(());
         let changes = self.answers.recv()?.context(
-            "the source's notifications were cut off, so changes were missed; to go on, run the import again with --merge",
+            "the source's notifications were cut off, so changes were missed; to go on, run the import again with --merge --functions",
         )?;
         self.are_on = self.are_on.or((!changes.keys.is_empty()).then_some(true));
         Ok(changes)
