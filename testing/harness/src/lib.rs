@@ -6,6 +6,7 @@ pub mod binary;
 pub mod cgroup;
 pub mod client;
 pub mod exit;
+pub mod feed;
 pub mod guest;
 pub mod http;
 pub mod janitor;

@@ -35,6 +35,7 @@ use crate::faults::Fault;
 use crate::remedies::Remedy;
 use crate::scenario::Choices;
 use crate::sites::plan::Story;
+use crate::sole::{Clue, Scene};
 
 /// The most seconds of processor time that one seed may take. A seed that takes more is assumed to be in a loop, and
 /// its process is ended.
@@ -77,6 +78,12 @@ struct Arguments {
     /// Let every seed run `tercet serve` on one database
     #[arg(long, conflicts_with_all = ["only", "without_faults", "sites", "remedy", "large_values"])]
     serve: bool,
+    /// Give every seed of `--serve` only this kind of scene
+    #[arg(long, value_name = "SCENE", requires = "serve")]
+    scene: Option<Scene>,
+    /// Keep this clue to a copy or a restore from `--serve`, to see whether a seed notices
+    #[arg(long, value_name = "CLUE", requires = "serve")]
+    withhold: Option<Clue>,
     /// Break this rule of docs/protocol.md, to see whether a seed notices
     #[arg(long, value_name = "NAME", value_parser = mutant_named)]
     mutant: Option<Mutant>,
@@ -99,7 +106,15 @@ impl Arguments {
         let faults = (self.without_faults || !self.only.is_empty()).then(|| chosen.collect());
         let is_free = faults.is_none() && self.sites.is_none() && self.remedy.is_none() && !self.large_values;
         let serve = self.serve || is_free && sole::has_seed(seed);
-        Choices { faults, story: self.sites, remedy: self.remedy, large_values: self.large_values, serve }
+        Choices {
+            faults,
+            story: self.sites,
+            remedy: self.remedy,
+            large_values: self.large_values,
+            serve,
+            scene: self.scene,
+            withheld: self.withhold,
+        }
     }
 }
 
@@ -155,23 +170,21 @@ fn run_here(seed: u64, choices: Choices, mutant: Option<Mutant>) -> bool {
     outcome.violations.is_empty()
 }
 
+/// Returns the argument that gives an option this value, if there is one.
+fn option(name: &str, value: Option<impl ValueEnum>) -> Option<String> {
+    Some(format!("--{name}={}", value?.to_possible_value()?.get_name()))
+}
+
 /// Runs one seed in a child process, and returns its violations, each as its kind, a colon and a description.
 fn run_in_child(seed: u64, arguments: &Arguments) -> Vec<String> {
     // Unlike the program's path, this link stays valid if the program is rebuilt meanwhile.
     let mut child = Command::new("/proc/self/exe");
     child.args(["--seed", &seed.to_string()]).args(arguments.without_faults.then_some("--without-faults"));
-    for fault in arguments.only.iter().filter_map(Fault::to_possible_value) {
-        child.args(["--only", fault.get_name()]);
-    }
-    child.args(
-        arguments.sites.and_then(|it| it.to_possible_value()).map(|it| format!("--sites={}", it.get_name())),
-    );
-    child.args(
-        arguments
-            .remedy
-            .and_then(|it| it.to_possible_value())
-            .map(|it| format!("--remedy={}", it.get_name())),
-    );
+    child.args(arguments.only.iter().filter_map(|fault| option("only", Some(*fault))));
+    child.args(option("sites", arguments.sites));
+    child.args(option("remedy", arguments.remedy));
+    child.args(option("scene", arguments.scene));
+    child.args(option("withhold", arguments.withhold));
     child.args(arguments.large_values.then_some("--large-values"));
     child.args(arguments.serve.then_some("--serve"));
     child.args(arguments.mutant.map(|mutant| format!("--mutant={}", mutant.name())));

@@ -100,6 +100,15 @@ pub(crate) enum Violation {
     Torn,
     /// `tercet serve` did not report that its database had lost writes, or reported that without cause.
     Loss,
+    /// A change feed that resumed after a restore never gave the keys that exist.
+    Feed,
+    /// A copy of the database wrote to the original's archive or `snapshot-dir`, kept the original from using them, or
+    /// posed as the original.
+    Copy,
+    /// A standby with other settings was ready and did not take over, served past its settings, or did harm.
+    Settings,
+    /// A write ran although its client had given it up while it waited.
+    Abandoned,
 }
 
 /// The state of the *rounds* of faults, which are the periods in which faults may begin.
@@ -330,9 +339,9 @@ pub(crate) struct RunOutcome {
 /// product's statics and threads stay behind.
 pub(crate) fn simulate(seed: u64, choices: Choices) -> RunOutcome {
     os::simulate(seed);
-    let (remedy, serve) = (choices.remedy, choices.serve);
+    let Choices { remedy, serve, scene, .. } = choices;
     let scenario = remedy.into_iter().fold(Scenario::draw(choices), Scenario::for_remedy);
-    let scenario = if serve { scenario.for_serve() } else { scenario };
+    let scenario = if serve { scenario.for_serve(scene) } else { scenario };
     note!("{scenario:?}");
     let _archive = scenario.has_archive.then(archive::Directory::create);
     let (actions, inbox) = mpsc::channel();
@@ -362,7 +371,7 @@ pub(crate) fn simulate(seed: u64, choices: Choices) -> RunOutcome {
     });
     let mut world = World::new(run.clone());
     match serve {
-        true => world.run(sole::direct(run.clone()), inbox),
+        true => world.run(sole::direct(run.clone(), scene), inbox),
         false => world.run(run.clone().direct(remedy), inbox),
     }
     let digest = world.network.digest();

@@ -17,6 +17,7 @@ use crate::os::network::ip;
 use crate::os::random::{chance, millis, pick, within};
 use crate::remedies::Remedy;
 use crate::sites::plan::{Layout, Plan, Story};
+use crate::sole::{Clue, Scene};
 
 const CLUSTER_SECRET: &str = "simulated";
 const VIRTUAL_NODES: u32 = 8;
@@ -30,13 +31,15 @@ pub(crate) struct Choices {
     pub(crate) remedy: Option<Remedy>,
     pub(crate) large_values: bool,
     pub(crate) serve: bool,
+    pub(crate) scene: Option<Scene>,
+    pub(crate) withheld: Option<Clue>,
 }
 
 /// The cluster, settings, faults and clients of one seed.
 ///
 /// The scenario also numbers the machines: the frontends, then the workers, then the one machine of all clients. Those
 /// of the foreign frontend, the foreign worker and the clones follow, if the seed needs them, and then those of further
-/// sites.
+/// sites. With `tercet serve`, those of a copy of the database follow instead.
 #[derive(Debug)]
 pub(crate) struct Scenario {
     pub(crate) frontends: usize,
@@ -69,7 +72,12 @@ pub(crate) struct Scenario {
     /// Whether a simulated follower reads the replication stream. It is set only if the cluster begins with one shard,
     /// and the seed has no further sites.
     pub(crate) has_follower: bool,
-    /// Whether the cluster has an archive. Only seeds with large values and without operators' mistakes have one.
+    /// Whether the seed runs `tercet serve`.
+    pub(crate) has_one_database: bool,
+    /// The clue that is kept from `tercet serve`, to see whether a check fails.
+    pub(crate) withheld: Option<Clue>,
+    /// Whether the store has an archive. A cluster has one only with large values and without operators' mistakes.
+    /// `tercet serve` then has a `snapshot-dir` too.
     pub(crate) has_archive: bool,
     /// The plan for further sites, if the seed has any. In such a seed, each site has one shard.
     pub(crate) sites: Option<Plan>,
@@ -211,6 +219,8 @@ impl Scenario {
             },
             scarcity: is_scarce.then(Scarcity::draw),
             has_follower,
+            has_one_database: false,
+            withheld: choices.withheld,
             has_archive: read_large_values && !has_mistakes && chance(0.75),
             sites,
             faults,
@@ -248,8 +258,9 @@ impl Scenario {
 
     /// Turns this into a scenario of [`tercet serve`](crate::sole). Its processes have the frontends' machines, and its
     /// database has that of the only worker.
-    pub(crate) fn for_serve(self) -> Self {
+    pub(crate) fn for_serve(self, only: Option<Scene>) -> Self {
         let frontends = pick(&[2, 2, 3]);
+        let keeps_writes = !only.is_some_and(Scene::loses_writes);
         Self {
             frontends,
             workers: 1,
@@ -260,8 +271,16 @@ impl Scenario {
             length: millis(6_000.0, 20_000.0),
             lists_foreign_frontend: false,
             read_leases: vec![Duration::ZERO; frontends],
-            clients: Clients { watch_lifetimes: false, read_large_values: false, ..self.clients },
+            clients: Clients {
+                watch_lifetimes: false,
+                read_large_values: false,
+                change_users: keeps_writes && self.clients.change_users,
+                change_functions: keeps_writes && self.clients.change_functions,
+                ..self.clients
+            },
             has_follower: false,
+            has_one_database: true,
+            has_archive: chance(0.4) || only == Some(Scene::Copy),
             sites: None,
             ..self
         }
@@ -332,8 +351,16 @@ impl Scenario {
         self.client_machine() + 3 + (original - self.frontends)
     }
 
-    /// The first machine after those of the cluster, its clients, the foreigners and the clones.
+    /// Returns the machines of the process and of the server for a copy of the database, if the seed runs `tercet serve`.
+    pub(crate) fn copy_machines(&self) -> Option<(usize, usize)> {
+        self.has_one_database.then(|| (self.client_machine() + 1, self.client_machine() + 2))
+    }
+
+    /// The first machine after those of the cluster, its clients, the foreigners, the clones and the copy.
     pub(crate) fn first_site_machine(&self) -> usize {
+        if let Some((_, server)) = self.copy_machines() {
+            return server + 1;
+        }
         match self.has_foreigners() || self.has(Fault::Clones) {
             true => self.clone_machine(self.worker_machines().end),
             false => self.client_machine() + 1,
@@ -379,6 +406,9 @@ impl Scenario {
             None => frontend_name(machine),
             Some(worker) if worker < self.workers => format!("w{}", worker + 1),
             _ if machine == self.client_machine() => "clients".to_owned(),
+            _ if let Some((process, _)) = self.copy_machines() => {
+                if machine == process { "copy" } else { "copy-db" }.to_owned()
+            }
             _ if machine >= self.first_site_machine() => {
                 format!("import{}", machine - self.importer_machines().start + 1)
             }
@@ -414,6 +444,7 @@ impl Scenario {
                 defaults.memory.clone()
             },
             archive: self.has_archive.then(archive::location),
+            snapshot_dir: (self.has_archive && self.has_one_database).then(archive::snapshot_dir),
             resp_listen: SocketAddr::new(ip(machine), Config::RESP_PORT),
             rest_listen: SocketAddr::new(ip(machine), Config::REST_PORT),
             grpc_listen: SocketAddr::new(ip(machine), Config::GRPC_PORT),

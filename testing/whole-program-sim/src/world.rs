@@ -12,11 +12,12 @@ use tercet_config::Config;
 use tercet_worker::Config as WorkerConfig;
 use tokio_util::sync::CancellationToken;
 
+use crate::clients::archive::Files;
 use crate::disk::Disk;
 use crate::os::network::{self, Network, ip};
 use crate::os::process::Process;
 use crate::os::{clock, random};
-use crate::run::Run;
+use crate::run::{Run, Violation};
 use crate::sites::importer::Import;
 use crate::sole::{Database, Server};
 use crate::trace::{self, note};
@@ -173,7 +174,18 @@ impl World {
         machine
     }
 
+    /// Steps a machine's process. Only one process runs at a time, so whatever changes meanwhile is its doing.
     fn step(&mut self, machine: usize) {
+        let is_copy = self.run.scenario.copy_machines().is_some_and(|(process, _)| process == machine);
+        let originals = is_copy.then(Files::list);
+        self.step_process(machine);
+        if let Some(changed) = originals.map(|it| it.changed()).filter(|it| !it.is_empty()) {
+            self.run
+                .report(Violation::Copy, format!("a copy has changed {changed:?} at {:.4?}", clock::now()));
+        }
+    }
+
+    fn step_process(&mut self, machine: usize) {
         let Machine { process: Some(process), reference_time, time_floor, .. } = self.enter(machine) else {
             return;
         };
@@ -240,7 +252,8 @@ impl World {
             Program::Database(database) => database.run().map(Ok).boxed(),
         };
         // Clones and foreigners may give up when they are refused.
-        let may_fail = (scenario.client_machine()..scenario.first_site_machine()).contains(&number);
+        let may_fail = (scenario.client_machine()..scenario.first_site_machine()).contains(&number)
+            || matches!(&machine.program, Some(Program::Serve(server)) if server.may_refuse());
         machine.process = Some(Process::start(async move {
             tokio::time::sleep(delay).await;
             if let Err(error) = part.await {

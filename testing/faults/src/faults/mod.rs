@@ -503,6 +503,10 @@ pub(crate) static KINDS_OF_SERVE: &[Kind] = &[
     of_serve("failover", "kill -9 to the database", "its synchronous standby is promoted", 0..3_000, serve::Fault::Failover),
     of_serve("late-failover", "the synchronous standby is away while the database or the holder restarts; then kill -9 to the database", "the standby is started and promoted", 2_000..20_000, serve::Fault::LateFailover),
     of_serve("lagging-failover", "an asynchronous standby is away; then kill -9 to the database", "the standby is started and promoted, and writes are lost", 0..3_000, serve::Fault::LaggingFailover),
+    of_serve("restore-dump", "the database is dumped, and later set back to that dump", "writes are lost, and a change feed resumes", 0..3_000, serve::Fault::Restore),
+    of_serve("serve-copy", "a dump of the database is served beside it, with the same archive or without one", "the copy is killed", 0..3_000, serve::Fault::Copy),
+    of_serve("other-settings", "the standby gets a low maxmemory, no archive or another name; then kill -9 to the holder", "both are started with the usual settings", 0..3_000, serve::Fault::OtherSettings),
+    of_serve("give-up", "clients give writes up at the standby while the database is down or a process has SIGSTOP", "it is started, or SIGCONT", 0..3_000, serve::Fault::GiveUp),
 ];
 
 /// The kinds for a cluster of one shard, or of several.

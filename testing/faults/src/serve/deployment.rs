@@ -7,53 +7,55 @@
 //!
 //! The endpoint follows the primary, as the address of a managed database does.
 
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use tercet_harness::binary::Binary;
-use tercet_harness::guest::Guest;
-use tercet_harness::ports::free_port;
-use tercet_harness::postgres::{ROLE, TestPostgres};
+use tercet_harness::postgres::{ROLE, TestPostgres, programs};
+use tercet_harness::sql;
 use tercet_harness::status::{Condition, Status};
 use tercet_harness::wait::until;
-use tercet_harness::{http, sql};
 use tokio::net::{TcpListener, UnixStream};
+use tokio::process::Command;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::process::Process;
 use crate::proxy::{Direction, Proxies};
 
 /// The time limit of every wait. It is far above the goals, since the clients' stalls measure the actual times.
 pub(super) const DEADLINE: Duration = Duration::from_secs(90);
 pub(super) const POLL: Duration = Duration::from_millis(100);
-const HTTP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The primary keeps enough of its log for a standby that was away.
 const SETTINGS: &[&str] = &["wal_keep_size=1GB"];
 const SOCKET: &str = ".s.PGSQL.5432";
 
-pub(super) struct Process {
-    pub(super) guest: Guest,
-    pub(super) resp: SocketAddr,
-    rest: SocketAddr,
-    /// The switch of its connections to the database.
-    pub(super) switch: Direction,
-}
-
 pub(super) struct Deployment {
     pub(super) processes: Vec<Process>,
+    /// The switch of each process's connections to the database.
+    pub(super) switches: [Direction; 2],
+    pub(super) binary: Binary,
+    /// The name of the database.
+    database: String,
     pub(super) primary: TestPostgres,
     pub(super) standby: TestPostgres,
     logs: tempfile::TempDir,
+    /// The directory of the archive, the snapshots and the dump.
+    files: tempfile::TempDir,
     /// The socket to which the endpoint leads new connections.
     endpoint: watch::Sender<PathBuf>,
-    http: reqwest::Client,
-    _relays: (JoinSet<()>, Proxies),
+    _relays: JoinSet<()>,
+    proxies: Proxies,
 }
 
 impl Deployment {
-    pub(super) async fn start(binary: &Binary, is_synchronous: bool) -> anyhow::Result<Self> {
+    /// Starts all parts. With `has_places`, the processes have an archive and a `snapshot-dir`.
+    pub(super) async fn start(
+        binary: &Binary,
+        is_synchronous: bool,
+        has_places: bool,
+    ) -> anyhow::Result<Self> {
         let primary = TestPostgres::start(SETTINGS);
         let database = primary.create_database();
         let (_, database) = database.rsplit_once("dbname=").context("it names the database")?;
@@ -66,41 +68,80 @@ impl Deployment {
 
         let (listener, endpoint) =
             (TcpListener::bind("127.0.0.1:0").await?, watch::Sender::new(primary.socket_dir().join(SOCKET)));
-        let (address, mut relays, mut proxies) = (listener.local_addr()?, JoinSet::new(), Proxies::default());
+        let (address, mut relays) = (listener.local_addr()?, JoinSet::new());
         relays.spawn(relay(listener, endpoint.subscribe()));
-        let (logs, mut processes) = (tempfile::tempdir()?, Vec::new());
-        for nth in 0..2 {
-            let (resp, rest, switch) = (free_port()?, free_port()?, Direction::new());
+        let mut deployment = Self {
+            processes: Vec::new(),
+            switches: [Direction::new(), Direction::new()],
+            binary: binary.clone(),
+            database: database.to_owned(),
+            primary,
+            standby,
+            logs: tempfile::tempdir()?,
+            files: tempfile::tempdir()?,
+            endpoint,
+            _relays: relays,
+            proxies: Proxies::default(),
+        };
+        let options = if has_places { deployment.places() } else { Vec::new() };
+        for (nth, switch) in deployment.switches.iter().enumerate() {
             let ways = [switch.clone(), switch.clone()];
-            let proxy = proxies.open(address, move |_| ways.clone()).await?;
-            let line = format!(
-                "serve postgres://{ROLE}@{proxy}/{database} --resp={resp} --rest={rest} --exit-with-parent"
-            );
-            let args = line.split(' ').map(str::to_owned).collect();
-            let mut guest = Guest::new(binary, args, logs.path().join(format!("serve-{nth}.log")));
-            guest.start()?;
-            processes.push(Process { guest, resp, rest, switch });
+            let proxy = deployment.proxies.open(address, move |_| ways.clone()).await?;
+            let log = deployment.logs.path().join(format!("serve-{nth}.log"));
+            let url = format!("postgres://{ROLE}@{proxy}/{database}");
+            deployment.processes.push(Process::start(binary, &url, &options, log)?);
         }
-        // A standby decides by a connection's first request whether it forwards, so each request gets its own.
-        let http = http::builder().timeout(HTTP_TIMEOUT).pool_max_idle_per_host(0).build()?;
-        Ok(Self { processes, primary, standby, logs, endpoint, http, _relays: (relays, proxies) })
+        Ok(deployment)
     }
 
-    async fn get(&self, process: usize, path: &str) -> anyhow::Result<String> {
-        let url = format!("http://{}{path}", self.processes[process].rest);
-        Ok(self.http.get(url).send().await?.error_for_status()?.text().await?)
+    pub(super) fn archive(&self) -> PathBuf {
+        self.files.path().join("archive")
     }
 
-    /// Whether the process is ready, and serves by itself rather than forwarding.
-    async fn is_holder(&self, process: usize) -> anyhow::Result<bool> {
-        self.get(process, "/readyz").await?;
-        Ok(self.get(process, "/metrics").await?.lines().any(|line| line == "tercet_frontend_active 1"))
+    pub(super) fn snapshot_dir(&self) -> PathBuf {
+        self.files.path().join("snapshots")
+    }
+
+    /// Returns the options that give a process the archive and the `snapshot-dir`.
+    pub(super) fn places(&self) -> Vec<String> {
+        vec![
+            format!("--archive={}", self.archive().display()),
+            format!("--snapshot-dir={}", self.snapshot_dir().display()),
+        ]
+    }
+
+    /// Dumps the database, in the place of any earlier dump.
+    pub(super) async fn dump(&self) -> anyhow::Result<()> {
+        self.run_on_dump("pg_dump", &["--format=custom", "--dbname", &self.database, "--file"]).await
+    }
+
+    /// Replaces the database's contents by those of the dump.
+    pub(super) async fn restore(&self) -> anyhow::Result<()> {
+        // Dropping the tables can deadlock with a process that still commits.
+        let arguments = ["--clean", "--single-transaction", "--dbname", &self.database];
+        until(DEADLINE, POLL, async || self.run_on_dump("pg_restore", &arguments).await).await
+    }
+
+    /// Restores the dump into a new database on the same server, and starts a process on that.
+    pub(super) async fn start_copy(&self, options: &[String]) -> anyhow::Result<Process> {
+        let copy = self.primary.create_database();
+        self.run_on_dump("pg_restore", &["--exit-on-error", "--dbname", &copy]).await?;
+        Process::start(&self.binary, &copy, options, self.logs.path().join("copy.log"))
+    }
+
+    /// Runs one of PostgreSQL's programs as the database's owner, with the dump's path as its last argument.
+    async fn run_on_dump(&self, program: &str, arguments: &[&str]) -> anyhow::Result<()> {
+        let mut command = Command::new(programs().join(program));
+        command.args(["--username", ROLE, "--host"]).arg(self.primary.socket_dir());
+        let output = command.args(arguments).arg(self.files.path().join("dump")).output().await?;
+        ensure!(output.status.success(), "{program}: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(())
     }
 
     /// Waits until the other process has taken over from `holder`.
     pub(super) async fn taken_over(&self, holder: usize) -> anyhow::Result<()> {
         let has_taken_over = async || {
-            ensure!(self.is_holder(1 - holder).await?, "the other process still stands by");
+            ensure!(self.processes[1 - holder].is_holder().await?, "the other process still stands by");
             Ok(())
         };
         until(DEADLINE, POLL, has_taken_over).await
@@ -112,7 +153,7 @@ impl Deployment {
         until(DEADLINE, POLL, async || {
             let streams = execute(&self.primary, "SELECT FROM pg_stat_replication WHERE state = 'streaming'");
             ensure!(streams.await? > 0, "the database has no standby");
-            let holds = [self.is_holder(0).await?, self.is_holder(1).await?];
+            let holds = [self.processes[0].is_holder().await?, self.processes[1].is_holder().await?];
             ensure!(holds[0] != holds[1], "not exactly one process serves: {holds:?}");
             Ok(usize::from(holds[1]))
         })
@@ -120,7 +161,7 @@ impl Deployment {
     }
 
     pub(super) async fn conditions(&self, process: usize) -> anyhow::Result<Vec<Condition>> {
-        Ok(serde_json::from_str::<Status>(&self.get(process, "/admin/status").await?)?.conditions)
+        Ok(serde_json::from_str::<Status>(&self.processes[process].get("/admin/status").await?)?.conditions)
     }
 
     /// Waits until the standby has all that the primary has committed so far.

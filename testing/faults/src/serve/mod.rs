@@ -1,11 +1,16 @@
 //! The faults of `tercet serve`, which `--workers 1` selects. They hit the process that holds the database's lock, or
 //! the database. See [`deployment`] for the parts.
 //!
-//! The clients and the judge are those of a cluster. Only [`Fault::LaggingFailover`] may lose writes, so there a
-//! [`chain`] and the bank's audits take the place of the histories.
+//! The clients and the judge are those of a cluster. Where a fault [loses writes](Fault::loses_writes), its own checks
+//! and the bank's audits take the place of the histories.
 
 mod chain;
+mod copy;
 mod deployment;
+mod process;
+mod quitters;
+mod restore;
+mod settings;
 
 use std::time::Duration;
 
@@ -36,6 +41,8 @@ const ROUNDS_MIN: u64 = 2;
 const LINKS: usize = 20;
 /// How long a process that serves may take to show a condition.
 const REPORT_DEADLINE: Duration = Duration::from_secs(15);
+/// How long a process that may refuse to serve is given to become ready.
+const READY_TIMEOUT: Duration = Duration::from_secs(20);
 const WRITES_LOST: &str = "WritesLost";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +55,16 @@ pub(crate) enum Fault {
     Failover,
     LateFailover,
     LaggingFailover,
+    Restore,
+    Copy,
+    OtherSettings,
+    GiveUp,
+}
+
+impl Fault {
+    fn loses_writes(self) -> bool {
+        matches!(self, Self::LaggingFailover | Self::Restore)
+    }
 }
 
 /// One kind of fault under way.
@@ -68,8 +85,9 @@ pub(crate) async fn attempt(
     progress: &Progress,
     report: &mut Report,
 ) -> anyhow::Result<()> {
-    let (seed, may_lose) = (Seed::new(settings.seed, kind.name), fault == Fault::LaggingFailover);
-    let deployment = Deployment::start(binary, !may_lose).await?;
+    let (seed, may_lose) = (Seed::new(settings.seed, kind.name), fault.loses_writes());
+    let has_places = matches!(fault, Fault::Copy | Fault::OtherSettings);
+    let deployment = Deployment::start(binary, !may_lose, has_places).await?;
     let addresses = deployment.processes.iter().map(|process| process.resp).collect();
     let load = Load::start(addresses, 1, settings.clients, settings.rate, &seed);
     let mut trial = Trial { deployment, load, rng: seed.rng("faults"), progress, report };
@@ -116,8 +134,9 @@ impl Trial<'_> {
             holder = self.deployment.whole().await.context("after the fault")?;
             self.report.longest_heal_ms = self.report.longest_heal_ms.max(millis(healed.elapsed()));
             self.report.rounds += 1;
-            if let Err(error) = self.check_conditions(holder, fault == Fault::LaggingFailover).await {
-                self.report.violations.push(Violation::new(Class::Untrue, format!("{error:#}")));
+            for process in [holder, 1 - holder] {
+                let told = self.check_conditions(process, fault.loses_writes()).await;
+                self.judge(Class::Untrue, told);
             }
         }
         Ok(())
@@ -127,14 +146,21 @@ impl Trial<'_> {
         self.progress.say(&format!("{}: {text}", self.report.fault));
     }
 
+    /// Records a violation of this class if a check has failed.
+    fn judge(&mut self, class: Class, checked: anyhow::Result<()>) {
+        if let Err(error) = checked {
+            self.report.violations.push(Violation::new(class, format!("{error:#}")));
+        }
+    }
+
     /// Fails unless the status reports a loss exactly if there was one.
-    async fn check_conditions(&self, holder: usize, has_lost: bool) -> anyhow::Result<()> {
+    async fn check_conditions(&self, process: usize, has_lost: bool) -> anyhow::Result<()> {
         until(REPORT_DEADLINE, POLL, async || {
-            let told = self.deployment.conditions(holder).await?;
+            let told = self.deployment.conditions(process).await?;
             let verdict = if has_lost { "writes were lost" } else { "nothing was lost" };
             ensure!(
                 told.iter().any(|it| it.name == WRITES_LOST) == has_lost,
-                "{verdict}, but process {holder} says {told:?}"
+                "{verdict}, but process {process} says {told:?}"
             );
             Ok(())
         })
@@ -156,9 +182,9 @@ impl Trial<'_> {
                 processes::signal(&pid, Signal::SIGCONT);
             }
             Fault::CutOffHolder => {
-                self.deployment.processes[holder].switch.set(Condition::Cut);
+                self.deployment.switches[holder].set(Condition::Cut);
                 self.outlast(holder, is_even, hold).await?;
-                self.deployment.processes[holder].switch.heal(self.rng.random());
+                self.deployment.switches[holder].heal(self.rng.random());
             }
             Fault::RestartDatabase => {
                 match is_even {
@@ -198,6 +224,10 @@ impl Trial<'_> {
                 self.fail_over_to_absent_standby().await?;
             }
             Fault::LaggingFailover => self.lose_writes(holder, hold).await?,
+            Fault::Restore => self.restore_dump(holder, hold).await?,
+            Fault::Copy => self.serve_copy(holder, hold).await?,
+            Fault::OtherSettings => self.stand_by_with_other_settings(hold).await?,
+            Fault::GiveUp => self.give_up_writes(hold).await?,
         }
         Ok(())
     }

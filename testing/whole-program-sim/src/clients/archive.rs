@@ -1,6 +1,9 @@
-//! The directory of a seed's archive, and what an operator sees of the archive's progress. The directory is a real one.
+//! The directory of a seed's archive and snapshots, and what an operator sees of the archive's progress. The directory is
+//! a real one.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -18,6 +21,34 @@ const PATH: &str = "/proc/self/cwd/archive";
 
 pub(crate) fn location() -> Location {
     Location::Directory(PATH.into())
+}
+
+pub(crate) fn snapshot_dir() -> PathBuf {
+    Path::new(PATH).with_file_name("snapshots")
+}
+
+/// The inode, length and time of the last change of each file and directory of the archive and the snapshots.
+pub(crate) struct Files(BTreeMap<PathBuf, (u64, u64, i64, i64)>);
+
+impl Files {
+    pub(crate) fn list() -> Self {
+        let (mut files, mut unread) = (BTreeMap::new(), vec![PathBuf::from(PATH), snapshot_dir()]);
+        while let Some(path) = unread.pop() {
+            let Ok(file) = path.metadata() else { continue };
+            if file.is_dir() {
+                unread.extend(path.read_dir().into_iter().flatten().flatten().map(|entry| entry.path()));
+            }
+            files.insert(path, (file.ino(), file.len(), file.mtime(), file.mtime_nsec()));
+        }
+        Self(files)
+    }
+
+    /// Returns the paths that have been written, created or deleted since this list was made.
+    pub(crate) fn changed(&self) -> BTreeSet<PathBuf> {
+        let now = Self::list();
+        let paths = self.0.keys().chain(now.0.keys());
+        paths.filter(|path| self.0.get(*path) != now.0.get(*path)).cloned().collect()
+    }
 }
 
 /// A temporary directory, which holds the archive because it is the process's working directory. It is deleted when this
@@ -41,7 +72,7 @@ impl Drop for Directory {
 }
 
 /// Checks that the archive, if there is one, can restore every moment up to the simulated time `moment`.
-pub(super) async fn has_caught_up(run: &Run, moment: Duration) -> Result<(), String> {
+pub(crate) async fn has_caught_up(run: &Run, moment: Duration) -> Result<(), String> {
     for frontend in (0..run.scenario.frontends).filter(|_| run.scenario.has_archive) {
         let elapsed = clock::now() - moment;
         let is_current = |it: &ArchiveStatus| {

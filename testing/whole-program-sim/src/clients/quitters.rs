@@ -24,13 +24,15 @@ use crate::scenario::Scenario;
 use crate::trace::note;
 
 /// The shortest pause for which the manual gives its promise.
-const PAUSE_MIN: Duration = Duration::from_millis(500);
+pub(crate) const PAUSE_MIN: Duration = Duration::from_millis(500);
 /// The time within which the end of a connection reaches the frontend's machine.
-const CLOSE_TIME: Duration = Duration::from_millis(10);
+pub(crate) const CLOSE_TIME: Duration = Duration::from_millis(10);
 
-/// Whether a scenario has pauses in which every frontend's machine hears of a closed connection.
+/// Whether a scenario has pauses in which every frontend's machine hears of a closed connection. No fault of
+/// `tercet serve` cuts a running process off from its clients.
 pub(super) fn can_check(scenario: &Scenario) -> bool {
-    scenario.has(Fault::Pause) && !scenario.has(Fault::CutOff) && !scenario.has(Fault::PowerLoss)
+    let cuts_clients_off = scenario.has(Fault::CutOff) || scenario.has(Fault::PowerLoss);
+    scenario.has(Fault::Pause) && (scenario.has_one_database || !cuts_clients_off)
 }
 
 /// Gives some writes up in each pause of `frontend`, until the faults end.

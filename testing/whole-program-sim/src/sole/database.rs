@@ -10,13 +10,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tercet_common::home::Home;
 use tercet_os::net::{TcpListener, TcpStream};
-use tercet_worker::store::{SILENCE_MAX, StoreError};
+use tercet_worker::store::{Flaw, SILENCE_MAX, StoreError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::Clue;
+use super::notices::Notices;
 use crate::disk::Disk;
 use crate::os::network::{self, ip};
 use crate::os::random::within;
@@ -41,34 +44,79 @@ pub(crate) struct Database {
     pub(super) machine: usize,
     pub(super) disk: Disk,
     pub(super) state: Mutex<State>,
+    withheld: Option<Clue>,
     commit_millis_max: u64,
     /// The statements that have been sent and have not run, by number.
     statements: Mutex<BTreeMap<u64, Statement>>,
     last_statement: AtomicU64,
 }
 
-#[derive(Default)]
 pub(super) struct State {
     /// The client's address of the connection that holds the lock.
     pub(super) lock: Option<SocketAddr>,
-    pub(super) note: Option<String>,
-    /// The cause of the latest loss of writes that a process has recorded.
-    pub(super) loss: Option<String>,
-    /// The number of the journal's table, which a restore changes.
-    pub(super) journal_table: u32,
-    pub(super) is_restoring: bool,
+    /// The database's home. The number of its oldest table stands for those of all tables, which a restore changes.
+    pub(super) home: Home,
+    /// A random name for the present run of the server.
+    pub(super) server: u64,
+    pub(super) notices: Notices,
+    /// The state of the schema while a restore is under way.
+    pub(super) flaw: Option<Flaw>,
+}
+
+impl State {
+    fn new(home: Home, notices: Notices) -> Self {
+        Self { lock: None, home, server: 0, notices, flaw: None }
+    }
+}
+
+/// A way of copying a database.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Method {
+    /// A dump is loaded into another database of the same system.
+    DumpBeside,
+    /// A dump is loaded into another system, which happens to give out the same OIDs.
+    DumpElsewhere,
+    /// The server's files are copied, as by a snapshot or a branch, so the copy has the same home.
+    PhysicalClone,
 }
 
 impl Database {
     pub(super) fn new(scenario: &Scenario, disk: &Disk) -> Self {
+        let home = Home { system: Some(1), database: 1, table: 1, major_version: 18, ..Home::default() };
         Self {
             machine: scenario.worker_machines().start,
             disk: disk.clone(),
-            state: Mutex::default(),
+            state: Mutex::new(State::new(home, Notices::default())),
+            withheld: scenario.withheld,
             commit_millis_max: scenario.commit_millis_max,
             statements: Mutex::default(),
             last_statement: AtomicU64::new(0),
         }
+    }
+
+    /// Returns a copy of this database, whose server runs on `machine`.
+    pub(super) fn copy(&self, method: Method, machine: usize, name: &str) -> Self {
+        let state = self.state.lock();
+        let reloaded = Home { first_transaction: state.home.first_transaction + 1, ..state.home };
+        let home = match method {
+            Method::DumpBeside => Home { database: 2, table: reloaded.table + 1, ..reloaded },
+            Method::DumpElsewhere => Home { system: Some(2), ..reloaded },
+            Method::PhysicalClone => state.home,
+        };
+        Self {
+            machine,
+            disk: self.disk.copy(name),
+            state: Mutex::new(State::new(home, state.notices.clone())),
+            withheld: self.withheld,
+            commit_millis_max: self.commit_millis_max,
+            statements: Mutex::default(),
+            last_statement: AtomicU64::new(0),
+        }
+    }
+
+    /// Whether the processes get to know this clue.
+    pub(super) fn tells(&self, clue: Clue) -> bool {
+        self.withheld != Some(clue)
     }
 
     /// Returns the machine of the process that holds the lock.
@@ -80,12 +128,12 @@ impl Database {
         SocketAddr::new(ip(self.machine), role as u16)
     }
 
-    /// Runs the server until its process is killed. The lock and the note of an earlier run are gone.
+    /// Runs the server until its process is killed. The lock of an earlier run is gone.
     pub(crate) async fn run(self: Arc<Self>) {
         self.disk.memory.lose();
         {
             let mut state = self.state.lock();
-            (state.lock, state.note) = (None, None);
+            (state.lock, state.server) = (None, within(0..u64::MAX));
         }
         tokio::join!(self.accept(Role::Control), self.accept(Role::Pool));
     }

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use tercet_worker::store::Flaw;
 use tokio::time::sleep;
 
 use super::Stage;
 use super::rollbacks::Rollback;
 use crate::os::clock;
-use crate::os::random::{chance, millis};
+use crate::os::random::{chance, millis, pick};
 use crate::trace::note;
 use crate::world::Action;
 
@@ -89,19 +90,21 @@ impl Stage {
     /// lagged, or by a restore, which leaves the connections and the lock alone.
     pub(super) async fn roll_back(&self, meanwhile: impl Future<Output = ()>) {
         let (disk, nanos) = (&self.database.disk.memory, || clock::now().as_nanos() as u64);
-        let (snapshot, kept) = (disk.snapshot(), nanos());
+        let state = &self.database.state;
+        let (snapshot, notices, kept) = (disk.snapshot(), state.lock().notices.clone(), nanos());
         note!("the database's state is kept, at commit {}", disk.journal_seq());
         meanwhile.await;
         note!("FAULT the database goes back from commit {}", disk.journal_seq());
         disk.restore(&snapshot);
+        state.lock().notices = notices;
         self.rollbacks.lock().push(Rollback { kept, happened: nanos() });
         if chance(0.7) {
             return self.interrupt(Outage::Failover).await;
         }
         self.run.announce();
-        self.database.state.lock().journal_table += 1;
-        self.database.state.lock().is_restoring = true;
+        state.lock().home.table += 1;
+        state.lock().flaw = Some(pick(&[Flaw::Unfinished, Flaw::Emptied(vec!["entry".to_owned()])]));
         sleep(millis(10.0, 3_000.0)).await;
-        self.database.state.lock().is_restoring = false;
+        state.lock().flaw = None;
     }
 }

@@ -3,28 +3,38 @@
 //! The usual clients work at all processes. The faults come in *scenes*, each of which begins when all processes serve.
 //! Some have a single fault, so that its consequences can be timed. Others have several at once.
 
+mod clues;
+mod copies;
 mod database;
 mod faults;
+mod notices;
+mod quitters;
+mod restores;
 mod rollbacks;
 mod server;
+mod settings;
 mod store;
 mod watchers;
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use clap::ValueEnum;
 use futures_util::FutureExt;
 use futures_util::future::{join_all, select_all};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
+pub(crate) use self::clues::Clue;
 pub(crate) use self::database::Database;
 use self::faults::{Mishap, Outage};
+use self::restores::shows_loss;
 use self::rollbacks::Rollback;
 pub(crate) use self::server::Server;
+use crate::clients;
 use crate::clients::connection::call_once;
 use crate::clients::recovery::{self, RECOVERY_TIME};
-use crate::clients::{self, health};
 use crate::os::clock;
 use crate::os::random::{chance, millis, pick, within};
 use crate::run::{Run, Violation};
@@ -36,8 +46,32 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a stranded holder's successor is waited for. After a restore, there is none until the lock has timed out.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time within which a frontend's status shows what it has been told.
-const STATUS_LAG: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Scene {
+    /// The holder has a fault, and another process must take over in time.
+    HandOver,
+    /// The database fails over, and the holder does not notice.
+    Strand,
+    /// Several faults overlap.
+    Storm,
+    /// The database goes back to an earlier state while the processes run.
+    Rollback,
+    /// The database is restored while no process runs.
+    Restore,
+    /// A copy of the database is served beside the original.
+    Copy,
+    /// Clients give up writes that wait, at standbys too.
+    GiveUp,
+    /// A standby has other settings than the holder. This scene ends a seed.
+    OtherSettings,
+}
+
+impl Scene {
+    pub(crate) fn loses_writes(self) -> bool {
+        matches!(self, Self::Rollback | Self::Restore)
+    }
+}
 
 /// Whether this seed runs `tercet serve`, unless the command line asks for something else.
 pub(crate) fn has_seed(seed: u64) -> bool {
@@ -50,8 +84,8 @@ struct Stage {
     rollbacks: Mutex<Vec<Rollback>>,
 }
 
-/// Runs a whole seed.
-pub(crate) async fn direct(run: Arc<Run>) {
+/// Runs a whole seed. With `only`, it has no other kind of scene.
+pub(crate) async fn direct(run: Arc<Run>, only: Option<Scene>) {
     let database = Arc::new(Database::new(&run.scenario, &run.disks[0]));
     let servers = (0..run.scenario.frontends).map(|it| Program::Serve(Server::new(&run, &database, it)));
     for (machine, program) in servers.chain([Program::Database(database.clone())]).enumerate() {
@@ -59,30 +93,36 @@ pub(crate) async fn direct(run: Arc<Run>) {
         run.act(machine, Action::Start);
     }
     let stage = Stage { run, database, rollbacks: Mutex::default() };
-    if let Err(why) = stage.play().await {
+    if let Err(why) = stage.play(only).await {
         stage.run.report(Violation::NoRecovery, why);
     }
     rollbacks::judge(&stage.run, &stage.rollbacks.lock());
 }
 
 impl Stage {
-    async fn play(&self) -> Result<(), String> {
+    async fn play(&self, only: Option<Scene>) -> Result<(), String> {
         let run = &self.run;
         let mut holder = self.settle().await?;
+        // An original whose clients are quiet does least to keep its archive.
+        if self.allows(Scene::Copy) && only.is_none_or(|it| it == Scene::Copy) && chance(0.5) {
+            self.serve_copy(holder).await?;
+        }
         let (subscribers, end) = (clients::start(run), Instant::now() + run.scenario.length);
         watchers::start(run);
-        // These clients take every acknowledged change for granted.
-        let may_lose = !run.scenario.clients.change_users && !run.scenario.clients.change_functions;
         while Instant::now() < end {
             run.sleep_until_event(Duration::from_secs(1)).await;
-            match within(0..10) {
-                0..4 if may_lose => self.lose_writes(holder).await?,
-                0..2 | 4..6 => self.hand_over(holder).await,
-                2 | 6 => {
+            match only.unwrap_or_else(|| self.draw_scene()) {
+                Scene::HandOver => self.hand_over(holder).await,
+                Scene::Strand => {
                     let old = self.await_service(holder).await?;
                     self.strand(holder, old, self.interrupt(Outage::Failover)).await;
                 }
-                _ => self.storm(may_lose).await,
+                Scene::Storm => self.storm().await,
+                Scene::Rollback => self.roll_back_under_processes(holder).await?,
+                Scene::Restore => self.restore_without_processes(holder).await?,
+                Scene::Copy => self.serve_copy(holder).await?,
+                Scene::GiveUp => self.give_up_writes(holder).await?,
+                Scene::OtherSettings => break,
             }
             holder = self.settle().await?;
             if self.rollbacks.lock().is_empty() && shows_loss(holder).await {
@@ -95,15 +135,46 @@ impl Stage {
         note!("the faults have ended");
         run.calm.cancel();
         recovery::check(run, &subscribers, None).await;
+        if only.map_or_else(|| chance(0.5), |it| it == Scene::OtherSettings) {
+            self.stand_by_with_other_settings().await?;
+        }
         Ok(())
+    }
+
+    fn draw_scene(&self) -> Scene {
+        use Scene::{Copy, GiveUp, HandOver, Restore, Rollback, Storm, Strand};
+        let weights =
+            [(HandOver, 3), (Strand, 2), (Storm, 4), (Rollback, 4), (Restore, 2), (Copy, 2), (GiveUp, 3)];
+        let allowed = weights.into_iter().filter(|(scene, _)| self.allows(*scene));
+        pick(&Vec::from_iter(allowed.flat_map(|(scene, weight)| std::iter::repeat_n(scene, weight))))
+    }
+
+    fn allows(&self, scene: Scene) -> bool {
+        match scene {
+            // A store that has gone back may not continue its archive.
+            Scene::Copy => self.run.scenario.has_archive && self.rollbacks.lock().is_empty(),
+            _ => self.may_lose() || !scene.loses_writes(),
+        }
+    }
+
+    /// Whether the database may lose writes. The clients that change users and functions take every acknowledged change
+    /// for granted.
+    fn may_lose(&self) -> bool {
+        let clients = &self.run.scenario.clients;
+        !clients.change_users && !clients.change_functions
     }
 
     fn name(&self, machine: usize) -> String {
         self.run.scenario.name(machine)
     }
 
+    /// Returns the machines of the processes of `tercet serve`.
+    fn processes(&self) -> Range<usize> {
+        0..self.run.scenario.frontends
+    }
+
     fn others(&self, machine: usize) -> impl Iterator<Item = usize> {
-        (0..self.run.scenario.frontends).filter(move |other| *other != machine)
+        self.processes().filter(move |other| *other != machine)
     }
 
     /// Repeats a write of the key `probe` at this process until one is acknowledged, and returns its unique value.
@@ -127,11 +198,20 @@ impl Stage {
         served.map_err(|_| format!("{} still takes no write at {:.4?}", self.name(machine), clock::now()))
     }
 
+    /// Repeats a write of `key` at this process until it is acknowledged.
+    async fn write_key(&self, machine: usize, key: &str) -> Result<(), String> {
+        recovery::retry(Instant::now() + RECOVERY_TIME, || async {
+            let reply = call_once(self.run.clone(), machine, format!("SET {key} 1")).await;
+            reply.is("OK").ok_or_else(|| format!("{} gave {reply:?} to SET", self.name(machine)))
+        })
+        .await
+    }
+
     /// Waits until every process takes writes, and returns the one that holds the lock.
     async fn settle(&self) -> Result<usize, String> {
         loop {
             let before = self.database.state.lock().lock;
-            for machine in 0..self.run.scenario.frontends {
+            for machine in self.processes() {
                 self.await_service(machine).await?;
             }
             if let Some(holder) = self.database.holder().filter(|_| self.database.state.lock().lock == before)
@@ -187,61 +267,23 @@ impl Stage {
         self.strike(holder, pick(&[Mishap::CutOff, Mishap::CutOff, Mishap::Pause]), meanwhile).await;
     }
 
-    /// Rolls back a write that the holder has acknowledged, and checks that this process reports the loss when it serves
-    /// again.
-    async fn lose_writes(&self, holder: usize) -> Result<(), String> {
-        let (tell, told) = tokio::sync::oneshot::channel();
-        let rolled_back = self.roll_back(async {
-            sleep(millis(10.0, 3_000.0)).await;
-            _ = tell.send(self.await_service(holder).await);
-        });
-        let stranded = async {
-            let old = told.await.expect("the rollback tells")?;
-            if chance(0.5) {
-                self.strand(holder, old, async {}).await;
-            }
-            Ok::<_, String>(())
-        };
-        tokio::join!(rolled_back, stranded).1?;
-        self.settle().await?;
-        self.others(holder).for_each(|other| self.run.act(other, Action::SwitchOff));
-        self.await_service(holder).await?;
-        let is_shown = || async { shows_loss(holder).await.then_some(()).ok_or_else(String::new) };
-        if recovery::retry(Instant::now() + STATUS_LAG, is_shown).await.is_err() {
-            let text = format!(
-                "{} has seen lost writes, and shows no loss at {:.4?}",
-                self.name(holder),
-                clock::now()
-            );
-            self.run.report(Violation::Loss, text);
-        }
-        self.others(holder).for_each(|other| self.run.act(other, Action::Start));
-        Ok(())
-    }
-
     /// Lets several faults overlap, most of which strike the holder of the moment.
-    async fn storm(&self, may_lose: bool) {
+    async fn storm(&self) {
         let delay = || sleep(millis(5.0, 3_000.0));
         let mishaps = (0..within(1..=4)).map(|_| async {
             delay().await;
             let machine = self.database.holder().filter(|_| chance(0.7));
-            let machine = machine.unwrap_or_else(|| within(0..self.run.scenario.frontends));
+            let machine = machine.unwrap_or_else(|| within(self.processes()));
             self.strike(machine, pick(&Mishap::ALL), sleep(millis(50.0, 14_000.0))).await;
         });
         let outage = async {
             delay().await;
             match within(0..4) {
-                0 | 1 if may_lose => self.roll_back(delay()).await,
+                0 | 1 if self.may_lose() => self.roll_back(delay()).await,
                 3 => {}
                 _ => self.interrupt(pick(&[Outage::Restart, Outage::Failover])).await,
             }
         };
         tokio::join!(join_all(mishaps), outage);
     }
-}
-
-async fn shows_loss(machine: usize) -> bool {
-    health::status(machine)
-        .await
-        .is_some_and(|status| status.conditions.iter().any(|it| it.name == "WritesLost"))
 }

@@ -24,11 +24,34 @@ pub(crate) struct Server {
     machine: usize,
     /// What the machine's process hands to its next life, as the text of the real variable.
     earlier: Arc<Mutex<Option<String>>>,
+    /// Changes the scenario's settings to those of this process.
+    adjust: Arc<dyn Fn(&mut Config) + Send + Sync>,
+    /// Whether the process may exit with an error, which is otherwise a violation.
+    may_refuse: bool,
 }
 
 impl Server {
     pub(super) fn new(run: &Arc<Run>, database: &Arc<Database>, machine: usize) -> Self {
-        Self { run: run.clone(), database: database.clone(), machine, earlier: Arc::default() }
+        Self {
+            run: run.clone(),
+            database: database.clone(),
+            machine,
+            earlier: Arc::default(),
+            adjust: Arc::new(|_| {}),
+            may_refuse: false,
+        }
+    }
+
+    pub(super) fn with(self, adjust: impl Fn(&mut Config) + Send + Sync + 'static) -> Self {
+        Self { adjust: Arc::new(adjust), ..self }
+    }
+
+    pub(super) fn refusable(self) -> Self {
+        Self { may_refuse: true, ..self }
+    }
+
+    pub(crate) fn may_refuse(&self) -> bool {
+        self.may_refuse
     }
 
     /// Runs one life. The earlier one is taken at once, so that every crash loses it.
@@ -37,13 +60,13 @@ impl Server {
             self.earlier.lock().take().map(|text| text.parse::<EarlierLife>().expect("its own text"));
         async move {
             let (scenario, grpc_listen) = (&self.run.scenario, SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
+            let mut frontend =
+                Config { has_one_database: true, grpc_listen, ..scenario.frontend_config(self.machine) };
+            (self.adjust)(&mut frontend);
+            let worker = scenario.worker_config(scenario.worker_machines().start);
             let settings = Settings {
-                frontend: Config {
-                    has_one_database: true,
-                    grpc_listen,
-                    ..scenario.frontend_config(self.machine)
-                },
-                worker: WorkerConfig { grpc_listen, ..scenario.worker_config(self.database.machine) },
+                worker: WorkerConfig { grpc_listen, cluster_id: frontend.cluster_id.clone(), ..worker },
+                frontend,
                 beacon: SocketAddr::new(ip(self.machine), 0),
                 bytes_max: None,
                 metrics: None,

@@ -9,19 +9,21 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use tercet_common::home::Home;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::sync::{Changes, DigestEntry, PeerProgress};
 use tercet_common::{Body, KeyHash, PartitionId, Piece, Promise, Row, UnixMillis};
 use tercet_monitoring::symptom::{Name, Symptom};
 use tercet_worker::Config;
 use tercet_worker::store::{
-    Applicant, CommitBatch, CommitOutcome, Conflict, Flaw, Identity, KeyCounts, ListOptions, Listing, Loaded,
+    Applicant, CommitBatch, CommitOutcome, Conflict, Identity, KeyCounts, ListOptions, Listing, Loaded,
     LooseBody, MemoryStore, Page, PartitionChange, PieceOf, RingRegister, RowAddress, RowId, SILENCE_MAX,
     ScanOptions, Schema, ScrubShare, SoleStore, Store, StoreError, StoreFuture, Stretch, Usage, Used,
 };
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use super::Clue;
 use super::database::{Connection, Database, Role, unreachable};
 use crate::os::random::{millis, within};
 use crate::trace::note;
@@ -45,7 +47,8 @@ struct Session {
     pool: Connection,
     /// The server's side of the store, which only statements use.
     memory: Arc<MemoryStore>,
-    journal_table: u32,
+    home: Home,
+    server: u64,
 }
 
 fn at_once<T>(call: BoxFuture<'_, T>) -> T {
@@ -54,8 +57,8 @@ fn at_once<T>(call: BoxFuture<'_, T>) -> T {
 
 impl Session {
     async fn check_lock(&self) -> Result<(), StoreError> {
-        let table = self.control.run(SILENCE_MAX, |database, _| database.state.lock().journal_table).await?;
-        if table != self.journal_table {
+        let home = self.control.run(SILENCE_MAX, |database, _| database.state.lock().home).await?;
+        if home != self.home {
             self.control.lost.cancel();
         }
         (!self.control.lost.is_cancelled()).then_some(()).ok_or_else(|| unreachable("the store is lost"))
@@ -107,7 +110,7 @@ impl RemoteStore {
         sleep(millis(5.0, 200.0)).await;
         let opening = control.run(self.statement_timeout, |database, _| {
             let (state, disk) = (database.state.lock(), &database.disk.memory);
-            if state.is_restoring {
+            if state.flaw.is_some() {
                 return Err(unreachable("a restore has locked the tables"));
             }
             disk.lose();
@@ -115,11 +118,11 @@ impl RemoteStore {
                 disk.skip_generations(within(0..1 << 32));
             }
             let memory = Arc::new(disk.store());
-            Ok((at_once(memory.open())?, memory, state.journal_table))
+            Ok((at_once(memory.open())?, memory, state.home, state.server))
         });
-        let (loaded, memory, journal_table) = opening.await??;
+        let (loaded, memory, home, server) = opening.await??;
         let pool = Connection::open(&self.database, Role::Pool, control.lost.clone()).await?;
-        let session = Arc::new(Session { control, pool, memory, journal_table });
+        let session = Arc::new(Session { control, pool, memory, home, server });
         *self.session.lock() = Some(session.clone());
         self.journal_seq.store(loaded.identity.journal_seq, Ordering::Relaxed);
         tokio::spawn(async move {
@@ -204,11 +207,18 @@ impl Store for RemoteStore {
     }
 
     fn usage(&self) -> Usage {
-        Usage { journal_seq: self.journal_seq.load(Ordering::Relaxed), ..Usage::default() }
+        let session = self.session().ok();
+        Usage {
+            journal_seq: self.journal_seq.load(Ordering::Relaxed),
+            home: session.as_ref().map(|it| it.home).filter(|_| self.database.tells(Clue::Home)),
+            server: session.map(|it| it.server).filter(|_| self.database.tells(Clue::Server)),
+            ..Usage::default()
+        }
     }
 
     fn symptoms(&self) -> Vec<Symptom> {
-        let loss = self.database.state.lock().loss.clone();
+        let state = self.database.state.lock();
+        let loss = state.notices.loss(state.home).filter(|_| self.database.tells(Clue::Loss));
         Vec::from_iter(loss.map(|cause| Symptom::new(Name::WritesLost, cause).of("data")))
     }
 
@@ -234,16 +244,17 @@ impl SoleStore for RemoteStore {
     }
 
     fn journal_table(&self) -> Option<u32> {
-        Some(self.session.lock().as_ref()?.journal_table)
+        Some(self.session.lock().as_ref()?.home.table)
     }
 
     fn publish<'a>(&'a self, note: &'a str) -> StoreFuture<'a, ()> {
         let note = note.to_owned();
         Box::pin(async {
             let session = self.session()?;
-            let memory = session.memory.clone();
+            let (memory, home, server) = (session.memory.clone(), session.home, session.server);
             let statement = move |database: &Database, _| {
-                at_once(memory.probe_commit()).map(|()| database.state.lock().note = Some(note))
+                at_once(memory.probe_commit())
+                    .map(|()| database.state.lock().notices.publish(home, server, note))
             };
             session.pool.run(self.statement_timeout, statement).await?
         })
@@ -270,7 +281,7 @@ impl Applicant for Applying<'_> {
             if state.lock.is_none() {
                 note!("{client} gets the lock");
             }
-            (*state.lock.get_or_insert(client) == client, state.note.clone())
+            (*state.lock.get_or_insert(client) == client, state.notices.note(state.home, state.server))
         }))
     }
 
@@ -279,7 +290,9 @@ impl Applicant for Applying<'_> {
     }
 
     fn last_note(&self) -> StoreFuture<'_, Option<String>> {
-        Box::pin(self.control.run(SILENCE_MAX, |database, _| database.state.lock().note.clone()))
+        Box::pin(
+            self.control.run(SILENCE_MAX, |database, _| database.state.lock().notices.note_of_any_origin()),
+        )
     }
 
     fn post_loss<'a>(&'a self, cause: &'a str) -> StoreFuture<'a, ()> {
@@ -303,13 +316,17 @@ impl Applicant for Applying<'_> {
 
 async fn post_loss(control: &Connection, cause: &str) -> Result<(), StoreError> {
     let cause = cause.to_owned();
-    control.run(SILENCE_MAX, move |database, _| database.state.lock().loss = Some(cause)).await
+    let statement = move |database: &Database, _| {
+        let state = &mut *database.state.lock();
+        state.notices.post_loss(state.home, cause);
+    };
+    control.run(SILENCE_MAX, statement).await
 }
 
 fn schema(database: &Database) -> Schema {
     let state = database.state.lock();
-    if state.is_restoring {
-        return Schema::Unfit(Flaw::Unfinished);
+    if let Some(flaw) = &state.flaw {
+        return Schema::Unfit(flaw.clone());
     }
     // Only one store can have a disk open, so this reads a copy. Opening that begins the next generation.
     let copy = database.disk.copy("inspected").memory.store();
@@ -323,7 +340,7 @@ fn schema(database: &Database) -> Schema {
         worker_uuid,
         boot_generation,
         journal_seq,
-        journal_table: state.journal_table,
+        journal_table: state.home.table,
         awaits_standby: false,
         lacks_triggers: false,
         was_requested: false,
