@@ -129,11 +129,13 @@ impl Disk {
     pub(crate) fn records(&self) -> Records {
         let store = self.copy("inspected").memory.store();
         let identity = at_once(store.open()).identity;
+        let register = identity.register.ring.map(|(_, bytes)| decode(&bytes)).unwrap_or_default();
         Records {
             uuid: identity.worker_uuid,
             journal_seq: identity.journal_seq,
             marks: at_once(store.recall()).witnesses,
-            ring: identity.register.ring.and_then(|(_, bytes)| decode(&bytes).decided).unwrap_or_default(),
+            ring: register.decided.unwrap_or_default(),
+            voted_number: register.vote.map_or(0, |ring| ring.epoch),
         }
     }
 
@@ -192,6 +194,8 @@ pub(crate) struct Records {
     pub(crate) marks: Vec<HighWaterMark>,
     /// The newest configuration that this worker knows to be decided, or an empty one.
     ring: RingConfiguration,
+    /// The number of the configuration for which this worker has an open vote, or 0.
+    voted_number: u64,
 }
 
 impl Records {
@@ -200,9 +204,18 @@ impl Records {
         self.ring.epoch
     }
 
+    /// Returns the number of the newest configuration that the worker has voted for, or knows to be decided.
+    pub(crate) fn voted_number(&self) -> u64 {
+        self.voted_number.max(self.number())
+    }
+
+    pub(crate) fn ring(&self) -> Option<RingConfig> {
+        RingConfig::try_from(self.ring.clone()).ok()
+    }
+
     /// Returns the uuids of the members in the stored configuration, as far as they are known.
     pub(crate) fn member_uuids(&self) -> impl Iterator<Item = String> {
-        let members = RingConfig::try_from(self.ring.clone()).map(|ring| ring.members).unwrap_or_default();
+        let members = self.ring().map_or_default(|ring| ring.members);
         members.into_iter().map(|member| member.uuid).filter(|uuid| !uuid.is_empty())
     }
 }

@@ -16,6 +16,7 @@ mod os;
 mod remedies;
 mod run;
 mod scenario;
+mod shards;
 mod sites;
 mod sole;
 mod trace;
@@ -34,6 +35,7 @@ use tercet_common::mutants::{self, Mutant};
 use crate::faults::Fault;
 use crate::remedies::Remedy;
 use crate::scenario::Choices;
+use crate::shards::ShardStory;
 use crate::sites::plan::Story;
 use crate::sole::{Clue, Scene};
 
@@ -72,6 +74,9 @@ struct Arguments {
     /// Give every seed the trouble that this remedy is for, and try the remedy
     #[arg(long, value_name = "REMEDY", conflicts_with_all = ["only", "sites"])]
     remedy: Option<Remedy>,
+    /// Give every seed shards, and this story in the place of its faults and clients
+    #[arg(long, value_name = "STORY", conflicts_with_all = ["only", "sites", "remedy", "large_values", "serve"])]
+    shards: Option<ShardStory>,
     /// Give every seed large values, and little memory for them
     #[arg(long, conflicts_with_all = ["sites", "remedy"])]
     large_values: bool,
@@ -104,12 +109,17 @@ impl Arguments {
     fn choices(&self, seed: u64) -> Choices {
         let chosen = Fault::value_variants().iter().copied().filter(|fault| self.only.contains(fault));
         let faults = (self.without_faults || !self.only.is_empty()).then(|| chosen.collect());
-        let is_free = faults.is_none() && self.sites.is_none() && self.remedy.is_none() && !self.large_values;
+        let is_free = faults.is_none()
+            && self.sites.is_none()
+            && self.remedy.is_none()
+            && self.shards.is_none()
+            && !self.large_values;
         let serve = self.serve || is_free && sole::has_seed(seed);
         Choices {
             faults,
             story: self.sites,
             remedy: self.remedy,
+            shard_story: self.shards,
             large_values: self.large_values,
             serve,
             scene: self.scene,
@@ -183,6 +193,7 @@ fn run_in_child(seed: u64, arguments: &Arguments) -> Vec<String> {
     child.args(arguments.only.iter().filter_map(|fault| option("only", Some(*fault))));
     child.args(option("sites", arguments.sites));
     child.args(option("remedy", arguments.remedy));
+    child.args(option("shards", arguments.shards));
     child.args(option("scene", arguments.scene));
     child.args(option("withhold", arguments.withhold));
     child.args(arguments.large_values.then_some("--large-values"));

@@ -28,6 +28,7 @@ use crate::os::random::{chance, millis, within};
 use crate::os::{self, clock};
 use crate::remedies::Remedy;
 use crate::scenario::{Choices, Scenario};
+use crate::shards::ShardStory;
 use crate::sites::following::Following;
 use crate::sites::{Sites, drills};
 use crate::sole;
@@ -94,6 +95,8 @@ pub(crate) enum Violation {
     Copies,
     /// A site was promoted without `--force`, though another one may take writes.
     Promotion,
+    /// A shard moved without cause, or without new epochs.
+    Shards,
     /// No standby of `tercet serve` took over in time.
     Takeover,
     /// `tercet serve` showed a part of a transaction.
@@ -278,12 +281,15 @@ impl Run {
         eventually(LONG_REST, || self.has_first_keys().is_err()).await;
     }
 
-    async fn direct(self: Arc<Self>, remedy: Option<Remedy>) {
+    async fn direct(self: Arc<Self>, remedy: Option<Remedy>, shard_story: Option<ShardStory>) {
         if let Err(why) = self.found_cluster().await {
             return self.report(Violation::NoRecovery, format!("the cluster did not start: {why}"));
         }
         if let Some(remedy) = remedy {
             return remedy.perform(self).await;
+        }
+        if let Some(story) = shard_story {
+            return story.perform(self).await;
         }
         let sites = match Sites::found(&self).await {
             Ok(Some(sites)) if sites.story().is_drill() => return drills::perform(sites).await,
@@ -339,8 +345,9 @@ pub(crate) struct RunOutcome {
 /// product's statics and threads stay behind.
 pub(crate) fn simulate(seed: u64, choices: Choices) -> RunOutcome {
     os::simulate(seed);
-    let Choices { remedy, serve, scene, .. } = choices;
+    let Choices { remedy, shard_story, serve, scene, .. } = choices;
     let scenario = remedy.into_iter().fold(Scenario::draw(choices), Scenario::for_remedy);
+    let scenario = shard_story.into_iter().fold(scenario, Scenario::for_shard_story);
     let scenario = if serve { scenario.for_serve(scene) } else { scenario };
     note!("{scenario:?}");
     let _archive = scenario.has_archive.then(archive::Directory::create);
@@ -372,7 +379,7 @@ pub(crate) fn simulate(seed: u64, choices: Choices) -> RunOutcome {
     let mut world = World::new(run.clone());
     match serve {
         true => world.run(sole::direct(run.clone(), scene), inbox),
-        false => world.run(run.clone().direct(remedy), inbox),
+        false => world.run(run.clone().direct(remedy, shard_story), inbox),
     }
     let digest = world.network.digest();
     // The process ends soon, and is quicker without taking everything apart.

@@ -16,6 +16,7 @@ use crate::faults::Fault;
 use crate::os::network::ip;
 use crate::os::random::{chance, millis, pick, within};
 use crate::remedies::Remedy;
+use crate::shards::ShardStory;
 use crate::sites::plan::{Layout, Plan, Story};
 use crate::sole::{Clue, Scene};
 
@@ -29,6 +30,7 @@ pub(crate) struct Choices {
     pub(crate) faults: Option<Vec<Fault>>,
     pub(crate) story: Option<Story>,
     pub(crate) remedy: Option<Remedy>,
+    pub(crate) shard_story: Option<ShardStory>,
     pub(crate) large_values: bool,
     pub(crate) serve: bool,
     pub(crate) scene: Option<Scene>,
@@ -230,14 +232,30 @@ impl Scenario {
     /// Turns this into the cluster of a remedy's drill, which has two frontends and the default timeouts. The seed still
     /// decides the delays of the network and the disks.
     pub(crate) fn for_remedy(self, remedy: Remedy) -> Self {
-        let (frontend, worker) = (Config::new(Vec::new()), WorkerConfig::new(self.worker_id(0), ""));
         Self {
-            frontends: 2,
-            workers: remedy.workers(),
-            leavers: 0,
-            shards: remedy.shards(),
             // No fault is injected, but this one provides spare machines.
             faults: vec![Fault::Clones],
+            // Reads must show what the workers hold.
+            has_owner_cache: false,
+            ..self.with_defaults(2, remedy.workers(), remedy.shards())
+        }
+    }
+
+    /// Turns this into the cluster of a story of shards. All wires are equally fast, so that a request reaches its
+    /// replicas at one moment.
+    pub(crate) fn for_shard_story(self, story: ShardStory) -> Self {
+        Self { latency_units_max: 1, ..self.with_defaults(story.frontends(), 3, story.shards()) }
+    }
+
+    /// Turns this into a cluster with the default settings, and without faults.
+    fn with_defaults(self, frontends: usize, workers: usize, shards: u16) -> Self {
+        let (frontend, worker) = (Config::new(Vec::new()), WorkerConfig::new(self.worker_id(0), ""));
+        Self {
+            frontends,
+            workers,
+            leavers: 0,
+            shards,
+            faults: Vec::new(),
             lists_foreign_frontend: false,
             statement_timeout: worker.statement_timeout,
             slow_timeout: frontend.slow_timeout,
@@ -245,9 +263,8 @@ impl Scenario {
             replica_timeout: frontend.replica_timeout,
             heartbeat_interval: worker.heartbeat_interval,
             scrub_interval: frontend.scrub_interval,
-            // Reads must show what the workers hold.
-            has_owner_cache: false,
-            read_leases: vec![frontend.read_lease; 2],
+            has_owner_cache: true,
+            read_leases: vec![frontend.read_lease; frontends],
             clients: Clients { watch_lifetimes: false, read_large_values: false, ..self.clients },
             has_archive: false,
             sites: None,

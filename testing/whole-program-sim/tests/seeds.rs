@@ -12,15 +12,19 @@ fn simulate(arguments: &[&str]) -> (String, bool) {
     (String::from_utf8_lossy(&output.stdout).into(), output.status.success())
 }
 
-/// Asserts that one of the first 1,000 seeds fails with the mutant, and passes without it. A seed takes another course
-/// in another build, so no single one can be named. Returns the report of the failure.
-fn assert_is_noticed(mutant: &str, options: &[&str]) -> String {
+/// Asserts that one of the first 1,000 seeds fails with the arguments in `breakage`, and passes without them. A seed takes
+/// another course in another build, so no single one can be named. Returns the report of the failure.
+fn assert_fails_with(breakage: &[&str], options: &[&str]) -> String {
     let run = |seed: u32, more: &[&str]| simulate(&[&["--seed", &seed.to_string()], options, more].concat());
-    let mut runs = (0..1_000).map(|seed| (seed, run(seed, &["--mutant", mutant])));
+    let mut runs = (0..1_000).map(|seed| (seed, run(seed, breakage)));
     let failed = runs.find(|(_, (_, has_passed))| !has_passed);
-    let (seed, (report, _)) = failed.unwrap_or_else(|| panic!("no seed notices {mutant}"));
-    assert!(run(seed, &[]).1, "seed {seed} fails even without {mutant}");
+    let (seed, (report, _)) = failed.unwrap_or_else(|| panic!("no seed notices {breakage:?}"));
+    assert!(run(seed, &[]).1, "seed {seed} fails even without {breakage:?}");
     report
+}
+
+fn assert_is_noticed(mutant: &str, options: &[&str]) -> String {
+    assert_fails_with(&["--mutant", mutant], options)
 }
 
 #[test]
@@ -118,5 +122,42 @@ fn a_seed_of_one_database_passes_and_repeats_exactly() {
 fn long_every_mutant_of_one_database_is_caught() {
     for mutant in ["read-unfenced", "life-outlives-lock", "loss-overtaken"] {
         assert_is_noticed(mutant, &["--serve"]);
+    }
+}
+
+#[test]
+#[ignore = "long: takes minutes"]
+fn long_the_checks_of_copies_and_restores_fail_without_their_clues() {
+    for (clue, scene, violation) in [
+        ("home", "copy", "Copy"),
+        ("server", "copy", "Copy"),
+        ("boot", "restore", "Feed"),
+        ("loss", "rollback", "Loss"),
+    ] {
+        let report = assert_fails_with(&["--withhold", clue], &["--serve", "--scene", scene]);
+        assert!(report.contains(&format!("violation {violation}")), "{clue}: {report}");
+    }
+}
+
+/// Checks that each story of shards passes, and fails with its mutants. The stories leave nothing to chance, so one seed is
+/// enough.
+#[test]
+#[ignore = "slow: runs the whole program under a seed"]
+fn every_story_of_shards_passes_and_catches_its_mutants() {
+    let stories: [(&str, &[&str]); _] = [
+        ("unaware-owner", &["move-without-epochs"]),
+        ("failed-owner", &["reshard-past-failure"]),
+        ("unapplied-log", &["close-unapplied"]),
+        ("untrimmed-log", &["close-untrimmed"]),
+        ("stale-report", &["closed-by-earlier-tenure", "reshard-without-epochs"]),
+        ("given-up", &[]),
+    ];
+    for (story, mutants) in stories {
+        let (report, has_passed) = simulate(&["--seed", "0", "--shards", story]);
+        assert!(has_passed, "{story}: {report}");
+        for mutant in mutants {
+            let (report, _) = simulate(&["--seed", "0", "--shards", story, "--mutant", mutant]);
+            assert!(report.contains("violation "), "{story} does not notice {mutant}: {report}");
+        }
     }
 }

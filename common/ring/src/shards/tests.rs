@@ -4,6 +4,7 @@ use super::plan::{Host, Offer, PlacementAction, Stage, plan};
 use super::*;
 use crate::Member;
 use tercet_common::WorkerId;
+use tercet_common::mutants::fails_without;
 
 fn frontend(number: u64) -> Active {
     Active { incarnation: Incarnation(number), address: format!("f{number}:1") }
@@ -89,4 +90,24 @@ fn the_number_changes_only_when_every_present_tenure_has_closed() {
     assert_eq!(plan(&config, &closed[..1], Some(3)), PlacementAction::Move(vec![(1, frontend(1))]));
     assert_eq!(plan(&config.moved(vec![(1, frontend(2))]), &closed, Some(3)), PlacementAction::Close);
     assert_eq!(plan(&config, &closed, None), PlacementAction::Move(vec![(0, frontend(1)), (1, frontend(2))]));
+}
+
+#[test]
+fn a_resharding_gives_every_partition_a_new_epoch() {
+    let next = sharded(&[1, 2]).resharded([1, 2, 1].map(frontend).into(), Database::ZERO, 0);
+    assert!(PartitionId::all().all(|id| next.assignment(id).epoch == next.epoch));
+}
+
+#[test]
+fn every_broken_rule_of_shards_is_noticed() {
+    let noticed_by: [(Mutant, fn()); 5] = [
+        (Mutant::MoveWithoutEpochs, a_move_gives_new_epochs_to_one_shard_and_ends_its_tenure),
+        (Mutant::TenureResumed, a_move_gives_new_epochs_to_one_shard_and_ends_its_tenure),
+        (Mutant::ReshardWithoutEpochs, a_resharding_gives_every_partition_a_new_epoch),
+        (Mutant::ReshardPastFailure, the_number_changes_only_when_every_present_tenure_has_closed),
+        (Mutant::ClosedByEarlierTenure, the_number_changes_only_when_every_present_tenure_has_closed),
+    ];
+    for (mutant, test) in noticed_by {
+        assert!(fails_without(mutant, test), "{mutant:?} goes unnoticed");
+    }
 }

@@ -1,0 +1,308 @@
+//! Directed stories of shards that move or change their number. Each stages the one situation for which a rule of
+//! `docs/protocol/shards.md` exists, by waiting for events and not by chance. The README lists the mutants that they notice.
+//!
+//! A story counts with one key, whose shard is not the leader's. Its increments are judged like those of any client.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use clap::ValueEnum;
+use futures_util::future::join_all;
+use tercet_common::{Database, Key, PartitionId};
+use tercet_ring::RingConfig;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::clients::connection::{Connection, Reply};
+use crate::clients::data::key_name;
+use crate::clients::recovery::{RECOVERY_TIME, retry};
+use crate::clients::{health, http};
+use crate::faults::order_at;
+use crate::model::{Command, KeyCommand};
+use crate::os::{clock, network};
+use crate::run::{Run, Violation};
+use crate::trace::note;
+use crate::world::Action;
+
+/// The group of the counter. Its slot is in the last quarter.
+const GROUP: usize = 3;
+/// The pause between two looks at the disks, which is shorter than any step of a resharding.
+const POLL: Duration = Duration::from_millis(1);
+/// The time between a commit on a slow disk and its answer, which is well above [`POLL`].
+const SLOW_DISK_MILLIS: u64 = 20;
+/// A time that is too short for a silent frontend to count as failed.
+const SHORT_SILENCE: Duration = Duration::from_millis(400);
+/// A time in which a silent frontend loses its shard.
+const LONG_SILENCE: Duration = Duration::from_secs(3);
+/// A time in which a resharding is given up.
+const GIVE_UP_TIME: Duration = Duration::from_secs(7);
+
+type Outcome = Result<(), String>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum ShardStory {
+    /// The counter's frontend is cut off from the others, and loses its shard while its clients stay.
+    UnawareOwner,
+    /// The counter's frontend crashes with a write in its log, just as a resharding is ordered.
+    FailedOwner,
+    /// The counter's frontend cannot apply a write of its log when a resharding is ordered.
+    UnappliedLog,
+    /// The counter's frontend has applied its log, and cannot trim it. A later resharding uses that log again.
+    UntrimmedLog,
+    /// The leader hears nothing after a frontend's report that its logs are closed.
+    StaleReport,
+    /// A resharding is given up, so that each frontend gets its shard again.
+    GivenUp,
+}
+
+impl ShardStory {
+    pub(crate) fn frontends(self) -> usize {
+        if self == Self::UnawareOwner { 3 } else { 2 }
+    }
+
+    pub(crate) fn shards(self) -> u16 {
+        match self {
+            Self::UnawareOwner => 3,
+            Self::StaleReport => 6,
+            _ => 2,
+        }
+    }
+
+    pub(crate) async fn perform(self, run: Arc<Run>) {
+        let outcome = async {
+            let stage = Stage::set(run.clone()).await?;
+            match self {
+                Self::UnawareOwner => stage.strand_owner().await?,
+                Self::FailedOwner => stage.crash_owner().await?,
+                Self::UnappliedLog => stage.leave_log_unapplied().await?,
+                Self::UntrimmedLog => stage.leave_log_untrimmed().await?,
+                Self::StaleReport => stage.delay_reports().await?,
+                Self::GivenUp => stage.give_resharding_up().await?,
+            }
+            stage.count().await?;
+            stage.check_epochs();
+            Ok::<_, String>(())
+        };
+        if let Err(why) = outcome.await {
+            run.report(Violation::NoRecovery, format!("{self:?}: {why}"));
+        }
+    }
+}
+
+struct Stage {
+    run: Arc<Run>,
+    /// The frontend of the first shard when the story begins.
+    leader: usize,
+    /// The frontend of the counter's shard when the story begins.
+    owner: usize,
+}
+
+impl Stage {
+    async fn set(run: Arc<Run>) -> Result<Self, String> {
+        let owners = await_shards(&run, run.scenario.shards.into()).await?;
+        let (leader, owner) = (owners[0], owners[owners.len() - 1]);
+        assert_ne!(leader, owner, "the shards are spread in turn");
+        Ok(Self { run, leader, owner })
+    }
+
+    async fn strand_owner(&self) -> Outcome {
+        self.count().await?;
+        let mut stranded =
+            Connection::open(&self.run, self.owner).await.ok_or("the owner takes no client")?;
+        let others = Vec::from_iter((0..self.run.scenario.frontends).filter(|it| *it != self.owner));
+        let wires =
+            Vec::from_iter(others.iter().flat_map(|other| [(self.owner, *other), (*other, self.owner)]));
+        self.cut(&wires);
+        let end = Instant::now() + LONG_SILENCE;
+        let at_owner = async {
+            while Instant::now() < end && !stranded.is_closed() {
+                self.increment(&mut stranded).await;
+                sleep(Duration::from_millis(20)).await;
+            }
+        };
+        let at_others = others.iter().map(async |other| {
+            let Some(mut connection) = Connection::open(&self.run, *other).await else { return };
+            while Instant::now() < end && !connection.is_closed() {
+                self.increment(&mut connection).await;
+                sleep(Duration::from_millis(20)).await;
+            }
+        });
+        tokio::join!(at_owner, join_all(at_others));
+        self.mend(&wires);
+        Ok(())
+    }
+
+    async fn crash_owner(&self) -> Outcome {
+        self.count().await?;
+        self.run.act(self.owner, Action::Pause);
+        self.order_shards(3).await;
+        sleep(SHORT_SILENCE).await;
+        self.run.act(self.owner, Action::Kill);
+        sleep(LONG_SILENCE).await;
+        self.run.act(self.owner, Action::Start);
+        self.reshard(3).await
+    }
+
+    async fn leave_log_unapplied(&self) -> Outcome {
+        self.count().await?;
+        self.reshard_without_owners_requests().await
+    }
+
+    async fn leave_log_untrimmed(&self) -> Outcome {
+        self.count().await?;
+        // The checkpoint's puts arrive everywhere, but slow disks answer only when nothing more can follow them.
+        let delay_disks =
+            |millis| self.run.disks.iter().for_each(|it| it.extra_millis.store(millis, Ordering::Relaxed));
+        delay_disks(SLOW_DISK_MILLIS);
+        self.order_shards(3).await;
+        let key = Key::new(Database::ZERO, key_name(GROUP, 0)).expect("a valid key");
+        self.await_state("the checkpoint", || self.run.disks.iter().any(|disk| disk.holds(&key))).await?;
+        delay_disks(0);
+        self.reshard_without_owners_requests().await?;
+        self.count().await?;
+        self.reshard(2).await
+    }
+
+    /// Changes to three shards while the owner's requests do not reach the workers.
+    async fn reshard_without_owners_requests(&self) -> Outcome {
+        let wires = Vec::from_iter(self.run.scenario.worker_machines().map(|worker| (self.owner, worker)));
+        self.cut(&wires);
+        self.order_shards(3).await;
+        sleep(LONG_SILENCE).await;
+        self.mend(&wires);
+        self.reshard(3).await
+    }
+
+    async fn delay_reports(&self) -> Outcome {
+        self.count().await?;
+        let before = self.stored_ring();
+        self.order_shards(2).await;
+        // The workers store their votes only after the leader has heard that every log is closed.
+        let has_voted = || self.run.disks.iter().any(|disk| disk.records().voted_number() > before.epoch.0);
+        self.await_state("the vote on the resharding", has_voted).await?;
+        let wires = [(self.owner, self.leader)];
+        self.cut(&wires);
+        sleep(SHORT_SILENCE).await;
+        self.mend(&wires);
+        await_shards(&self.run, 2).await?;
+        let after = self.stored_ring();
+        if after.epoch.0 != before.epoch.0 + 1 {
+            let text =
+                format!("one resharding led from configuration {} to {}", before.epoch.0, after.epoch.0);
+            self.run.report(Violation::Shards, text);
+        }
+        Ok(())
+    }
+
+    async fn give_resharding_up(&self) -> Outcome {
+        self.count().await?;
+        let workers = self.run.scenario.worker_machines();
+        workers.clone().for_each(|worker| self.run.act(worker, Action::StallDisk));
+        self.order_shards(3).await;
+        sleep(GIVE_UP_TIME).await;
+        workers.for_each(|worker| self.run.act(worker, Action::ResumeDisk));
+        sleep(LONG_SILENCE).await;
+        await_shards(&self.run, 2).await?;
+        self.count().await?;
+        self.reshard(1).await
+    }
+
+    fn cut(&self, wires: &[(usize, usize)]) {
+        note!("FAULT the wires {wires:?} are cut");
+        wires.iter().for_each(|&(from, to)| self.run.act(from, Action::CutWireTo(to)));
+    }
+
+    fn mend(&self, wires: &[(usize, usize)]) {
+        note!("the wires {wires:?} are mended");
+        wires.iter().for_each(|&(from, to)| self.run.act(from, Action::MendWireTo(to)));
+    }
+
+    async fn await_state(&self, what: &str, holds: impl Fn() -> bool) -> Outcome {
+        let held = async {
+            while !holds() {
+                sleep(POLL).await;
+            }
+        };
+        timeout(RECOVERY_TIME, held).await.map_err(|_| format!("waited in vain for {what}"))
+    }
+
+    /// Orders a number of shards at the leader, and does not wait for the outcome.
+    async fn order_shards(&self, count: usize) {
+        let leader = self.leader;
+        tokio::spawn(async move { order_at(leader, "POST", &format!("/admin/shards?count={count}")).await });
+        sleep(POLL).await;
+    }
+
+    /// Orders a number of shards until the cluster has it.
+    async fn reshard(&self, count: usize) -> Outcome {
+        retry(Instant::now() + RECOVERY_TIME, || async {
+            if self.stored_ring().shards.len() == count {
+                return Ok(());
+            }
+            let answer = http::request(self.leader, "POST", &format!("/admin/shards?count={count}")).await;
+            Err(format!("the order for {count} shards gave {answer:?}"))
+        })
+        .await
+    }
+
+    /// Increments the counter once at this connection's frontend, and records that.
+    async fn increment(&self, connection: &mut Connection) -> Reply {
+        let command = Command::Steps { database: 0, steps: vec![KeyCommand::Incr(0)], connection: None };
+        let entry = self.run.histories.call(GROUP, command);
+        let reply = connection.call(&format!("INCR {}", key_name(GROUP, 0))).await;
+        match (&reply, reply.numbers()) {
+            (_, Some(numbers)) => self.run.histories.answer(entry, vec![numbers]),
+            (Reply::Refused(_), _) => self.run.histories.refuse(entry),
+            (Reply::Uncertain, _) => {}
+            _ => connection.reject(&reply),
+        }
+        reply
+    }
+
+    /// Increments the counter wherever its shard is, until that is acknowledged.
+    async fn count(&self) -> Outcome {
+        retry(Instant::now() + RECOVERY_TIME, || async {
+            for frontend in 0..self.run.scenario.frontends {
+                if let Some(mut connection) = Connection::open(&self.run, frontend).await
+                    && self.increment(&mut connection).await.numbers().is_some()
+                {
+                    return Ok(());
+                }
+            }
+            Err(format!("no frontend increments the counter at {:.4?}", clock::now()))
+        })
+        .await
+    }
+
+    /// Returns the newest configuration that a worker knows to be decided.
+    fn stored_ring(&self) -> RingConfig {
+        let rings = self.run.disks.iter().filter_map(|disk| disk.records().ring());
+        rings.max_by_key(|ring| ring.epoch).expect("the cluster is founded")
+    }
+
+    /// Checks that the workers would refuse the earlier tenures of every partition.
+    fn check_epochs(&self) {
+        let ring = self.stored_ring();
+        for shard in &ring.shards {
+            let is_behind = |id: &PartitionId| ring.assignment(*id).epoch < shard.since;
+            if let Some(id) = shard.partitions.iter().find(is_behind) {
+                self.run.report(Violation::Shards, format!("{id:?} has an epoch from before {shard:?}"));
+            }
+        }
+    }
+}
+
+/// Waits until every frontend knows that `count` shards are served and evenly spread. Returns the frontend of each.
+async fn await_shards(run: &Run, count: usize) -> Result<Vec<usize>, String> {
+    retry(Instant::now() + RECOVERY_TIME, || async {
+        let mut owners = Vec::new();
+        for frontend in 0..run.scenario.frontends {
+            let layout = health::status(frontend).await.ok_or("there is no status")?.frontends;
+            let shards = layout.shards().filter(|_| layout.is_even(count, run.scenario.frontends));
+            let shards = shards.ok_or_else(|| format!("{count} shards are not spread evenly: {layout:?}"))?;
+            owners = shards.iter().map(|(_, owner)| network::machine(owner.address.ip())).collect();
+        }
+        Ok(owners)
+    })
+    .await
+}
