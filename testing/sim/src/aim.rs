@@ -68,7 +68,7 @@ impl World {
         }
     }
 
-    pub(crate) fn strike_aimed(&mut self, fault: Fault) {
+    fn strike_aimed(&mut self, fault: Fault) {
         if self.aiming.strikes < STRIKES_MAX {
             self.aiming.strikes += 1;
             match fault {
@@ -83,21 +83,15 @@ impl World {
         self.agenda.plan(self.now + delay, Event::Strike(fault));
     }
 
-    /// Returns the index of the active frontend: the one with the latest claim or, with shards, a random running
-    /// tenure.
-    pub(crate) fn active(&mut self) -> Option<usize> {
+    /// Returns the index of the active frontend, which is the one with the latest claim.
+    pub(crate) fn active(&self) -> Option<usize> {
         let formed = (0..self.frontends.len()).filter(|nth| self.frontends[*nth].core.is_some());
-        if self.plan.has_shards() {
-            let running: Vec<_> = formed.filter(|nth| !self.frontends[*nth].has_ended()).collect();
-            return running.get(self.random.index(running.len())).copied();
-        }
         formed.max_by_key(|nth| self.frontends[*nth].number())
     }
 
-    /// Returns the indexes of a frontend's first partition, which holds its log, and of its last one.
-    fn ends(&self, nth: usize) -> [usize; 2] {
-        let own = self.frontends[nth].partitions();
-        [own.first.index(), own.last.index().min(self.plan.partitions - 1)]
+    /// Returns the indexes of the first partition, which holds the log, and of the last one.
+    fn ends(&self) -> [usize; 2] {
+        [0, self.plan.partitions - 1]
     }
 
     /// Returns the replicas of a partition as frontend `nth` knows them, rotated to start at a random one.
@@ -120,7 +114,7 @@ impl World {
     /// quorum of another partition is spared if possible.
     pub(crate) fn cut_quorum(&mut self, until: Time) {
         let Some(nth) = self.active() else { return };
-        let (ends, cut) = (self.ends(nth), usize::from(self.random.percent(30)));
+        let (ends, cut) = (self.ends(), usize::from(self.random.percent(30)));
         let (mut replicas, spared) = (self.replicas_at(nth, ends[cut]), self.replicas_at(nth, ends[1 - cut]));
         replicas.sort_by_key(|worker| spared.contains(worker));
         replicas.into_iter().take(2).for_each(|worker| self.suspect(nth, worker, until));
@@ -130,8 +124,7 @@ impl World {
 
     pub(crate) fn leave_in_doubt_write(&mut self) {
         let Some(nth) = self.active().filter(|_| self.aiming.unheard.is_empty()) else { return };
-        let partition =
-            self.ends(nth)[usize::from(self.random.percent(70) || self.plan.swaps_in_doubt_writes)];
+        let partition = self.ends()[usize::from(self.random.percent(70) || self.plan.swaps_in_doubt_writes)];
         let mut replicas = self.replicas_at(nth, partition);
         replicas.sort_by_key(|worker| !self.frontends[nth].links[*worker].usable);
         let (partition, keeper, other) = (self.partition_id(partition), replicas[0], replicas[1]);

@@ -41,7 +41,7 @@ impl Archive {
             !plan.faults.contains(&Fault::Exit) && (!plan.flushes || Kind::of(seed) == Kind::Databases);
         // With an archive, SETs go through the log.
         let fits = fits && !plan.swaps_in_doubt_writes;
-        (plan.transactions && !plan.has_shards() && fits && random.percent(35)).then(|| Self {
+        (plan.transactions && fits && random.percent(35)).then(|| Self {
             has_untapped_tenures: random.percent(30),
             random,
             position: Position::default(),

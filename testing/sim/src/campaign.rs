@@ -10,7 +10,6 @@ use tercet_core::rare::Branch;
 use crate::aim::Reached;
 use crate::plan::Kind;
 use crate::schedule::{Report, run};
-use crate::shards::milestones::{Milestone, Passed};
 
 /// The number of seeds that a thread takes at once.
 const SHARE: u64 = 64;
@@ -37,7 +36,6 @@ pub struct Totals {
     pub answered: u64,
     pub uncertain: u64,
     pub reached: Reached,
-    pub passed: Passed,
     pub violations: Vec<Report>,
     pub took: Duration,
 }
@@ -52,20 +50,12 @@ impl Totals {
         Branch::ALL.iter().copied().filter(|branch| !self.reached.contains_key(branch)).collect()
     }
 
-    /// Returns the milestones, which are notable events in the life of shards, that no schedule of the campaign has
-    /// passed.
-    pub fn unpassed(&self) -> Vec<Milestone> {
-        let all = <Milestone as clap::ValueEnum>::value_variants();
-        all.iter().copied().filter(|milestone| !self.passed.contains_key(milestone)).collect()
-    }
-
     fn add(&mut self, report: Report) {
         self.schedules += 1;
         self.events += report.events;
         self.answered += report.answered;
         self.uncertain += report.uncertain;
         report.reached.iter().for_each(|(branch, count)| *self.reached.entry(*branch).or_default() += count);
-        report.passed.iter().for_each(|(what, count)| *self.passed.entry(*what).or_default() += count);
         if report.violation.is_some() {
             self.violations.push(report);
         }

@@ -42,7 +42,7 @@ impl World {
         let everywhere = self.random.percent(self.plan.rivals);
         let one = self.random.index(self.frontends.len());
         for nth in 0..self.frontends.len() {
-            if !everywhere && nth != one && !self.plan.has_shards() {
+            if !everywhere && nth != one {
                 continue;
             }
             let Some(configuration) = self.frontends[nth].configuration.clone() else { continue };
@@ -75,17 +75,12 @@ impl World {
             return;
         }
         let Some(configuration) = self.frontends[nth].configuration.clone() else { return };
-        if self.frontends[nth].core.is_none()
-            || self.frontends[nth].has_ended()
-            || self.is_deciding(nth, &configuration)
-        {
+        if self.frontends[nth].core.is_none() || self.is_deciding(nth, &configuration) {
             return;
         }
         self.forget_copies(nth, &configuration);
         self.start_copies(nth, &configuration);
         let next = match self.plan.planned {
-            // Only the first shard plans.
-            _ if !self.frontends[nth].has(PartitionId::MIN) => None,
             true => self.next_by_plan(nth, &configuration),
             false => self.next_by_hand(nth, &configuration),
         };
@@ -120,7 +115,7 @@ impl World {
         }
         if configuration.ring != deciding.next {
             self.trace.say(now, || format!("f{} has not got #{}", nth + 1, deciding.next.epoch.0));
-            if let Some(ring_manager) = self.ring_manager(nth) {
+            if let Some(ring_manager) = &mut self.frontends[nth].ring_manager {
                 ring_manager.withdraw(&deciding.next);
             }
             for partition in deciding.held {
@@ -134,7 +129,7 @@ impl World {
     fn propose(&mut self, nth: usize, next: RingConfig) {
         let Some(configuration) = self.frontends[nth].configuration.clone() else { return };
         let (next, now) = (Arc::new(next), self.now);
-        let Some(ring_manager) = self.ring_manager(nth) else { return };
+        let Some(ring_manager) = &mut self.frontends[nth].ring_manager else { return };
         if ring_manager.propose(next.clone(), now).is_err() {
             // Something newer is decided, and not in force yet.
             let at = now + self.random.spread(MILLISECOND, 50 * MILLISECOND);
@@ -146,7 +141,7 @@ impl World {
             let id = self.partition_id(partition);
             let changes = next.assignment(id).epoch != configuration.ring.assignment(id).epoch;
             // Holding puts only saves work and is not needed for safety, so sometimes skip it.
-            if changes && self.frontends[nth].has(id) && self.random.percent(60) {
+            if changes && self.random.percent(60) {
                 self.with_core(nth, |core| core.hold(id));
                 held.push(partition);
             }
@@ -154,7 +149,7 @@ impl World {
         let timeout = if self.calm { SECOND } else { self.random.spread(20 * MILLISECOND, SECOND) };
         let until = now + timeout;
         self.frontends[nth].driver.deciding = Some(Deciding { next, held, until });
-        self.plan_attend(self.frontends[nth].process, now);
+        self.plan_attend(nth, now);
         self.plan_drive(nth, until);
     }
 
@@ -170,7 +165,8 @@ impl World {
         let workers = self.sightings(nth);
         // Partitions without keys have nothing to copy, but are sometimes reported late.
         let others = self.calm || self.random.percent(50);
-        let (copied, frontend) = (self.copies_known(nth), &mut self.frontends[nth]);
+        let frontend = &mut self.frontends[nth];
+        let copied = &frontend.driver.copied;
         let groups = &configuration.groups;
         let whole = |partition: usize| {
             let group = &groups[partition];
@@ -196,7 +192,9 @@ impl World {
     /// Returns the frontend's view of its registered workers, as input for the planner of ring changes.
     fn sightings(&mut self, nth: usize) -> Vec<Sighting> {
         let now = self.now;
-        let Some(view) = self.ring_manager(nth).map(|manager| manager.view(now)) else { return Vec::new() };
+        let Some(view) = self.frontends[nth].ring_manager.as_mut().map(|manager| manager.view(now)) else {
+            return Vec::new();
+        };
         let frontend = &mut self.frontends[nth];
         let links = &frontend.links;
         let is_connected = |_: &WorkerView, seen: &Seen| {
@@ -215,7 +213,7 @@ impl World {
     /// Draws a random valid successor of the configuration, for schedules that do not use the real planner. Returns
     /// `None` if there is nothing to change.
     fn next_by_hand(&mut self, nth: usize, configuration: &Configuration) -> Option<RingConfig> {
-        let (partitions, copied) = (self.plan.partitions, self.copies_known(nth));
+        let (partitions, copied) = (self.plan.partitions, self.frontends[nth].driver.copied.clone());
         let change_request = self.frontends[nth].driver.change_request.take().filter(|_| !self.calm);
         for partition in 0..partitions {
             let group = &configuration.groups[partition];
@@ -283,13 +281,10 @@ impl World {
         }
     }
 
-    /// Starts copying each of the frontend's joint partitions to its joining replicas, unless that copy is running or
+    /// Starts copying each joint partition to its joining replicas, unless that copy is running or
     /// has succeeded. Another frontend may make the same copy.
     fn start_copies(&mut self, nth: usize, configuration: &Configuration) {
         for (partition, group) in configuration.groups.iter().enumerate() {
-            if !self.frontends[nth].has(self.partition_id(partition)) {
-                continue;
-            }
             for joining in joining_replicas(group) {
                 let name = (partition, group.epoch, joining);
                 let driver = &self.frontends[nth].driver;
@@ -323,7 +318,6 @@ impl World {
         }
         if copied {
             driver.copied.insert(name);
-            self.plan_look(nth, self.now);
         } else {
             driver.failed += 1;
         }

@@ -24,11 +24,7 @@ impl World {
         // Most clients are at the first frontend.
         let others = self.plan.clients.saturating_sub(self.plan.frontends);
         let mut frontend = client.saturating_sub(others) % self.plan.frontends;
-        let routed_key = self.plan.has_shards().then(|| self.draw_key());
-        if let Some(key) = routed_key {
-            // If no tenure takes the key, the client is left with a host, which serves no command, and so it waits.
-            frontend = self.route(key).unwrap_or(frontend);
-        } else if self.plan.transactions {
+        if self.plan.transactions {
             // Pick any frontend that believes it is active.
             let first = self.random.index(self.plan.frontends);
             let mut all = (first..self.plan.frontends).chain(0..first);
@@ -43,7 +39,7 @@ impl World {
         }
         let nth = self.plan.operations - self.to_issue;
         self.to_issue -= 1;
-        let key = routed_key.unwrap_or_else(|| self.draw_key());
+        let key = self.draw_key();
         let drawn = self.draw_command(key, nth as u64);
         // Each uncertain outcome doubles the checker's search space.
         let uncertain =

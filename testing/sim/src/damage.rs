@@ -24,7 +24,7 @@ pub(crate) enum Victims {
 
 impl Plan {
     pub(crate) fn with_damage(mut self, seed: u64, random: &mut Random) -> Self {
-        if seed % Kind::SHARDS_FROM < Kind::DAMAGE_FROM {
+        if seed < Kind::DAMAGE_FROM {
             return self;
         }
         let is_one = self.faults.contains(&Fault::LostDisk) || random.percent(30);
@@ -90,11 +90,7 @@ impl World {
         if !copies.is_empty() {
             let (worker, place) = *self.random.pick(&copies);
             self.damage_copy(worker, place);
-            let frontend = if self.plan.has_shards() {
-                self.owner(place.0)
-            } else {
-                self.random.index(self.frontends.len())
-            };
+            let frontend = self.random.index(self.frontends.len());
             if let Some(group) = self.stable(frontend, place.0.index()).filter(|_| self.random.percent(15)) {
                 self.start_task(frontend, HealingJob::Scrub(group));
             }

@@ -60,9 +60,6 @@ impl World {
     }
 
     fn note_decided(&mut self, ring: &Arc<RingConfig>) {
-        if let Some(old) = self.ledger.newest().filter(|old| old.epoch < ring.epoch).cloned() {
-            self.note_successor(&old, ring);
-        }
         if !self.ledger.note(ring) {
             self.violate(format!("two configurations of number {}", ring.epoch.0));
         }
@@ -90,7 +87,6 @@ impl World {
             self.adopt(nth, &ring);
         }
         self.look_at_peers(nth);
-        self.tenures_of(nth).into_iter().for_each(|tenure| self.look_at_peers(tenure));
         self.make_calls(nth);
         let wakes_at = self.frontends[nth].ring_manager.as_ref().and_then(RingManager::wakes_at);
         if let Some(at) = wakes_at {
@@ -106,19 +102,15 @@ impl World {
         }
         self.trace.say(self.now, || format!("f{} has {} in force", nth + 1, show(ring)));
         let configuration = Arc::new(self.configuration(ring));
-        match self.plan.has_shards() {
-            true => self.follow_configuration(nth, configuration),
-            false => self.configure(nth, configuration),
-        }
+        self.configure(nth, configuration);
     }
 
     /// Gives a ring configuration to the core of frontend `nth`. The first one creates the core and, with transactions,
     /// begins the frontend's tenure.
-    pub(crate) fn configure(&mut self, nth: usize, configuration: Arc<Configuration>) {
+    fn configure(&mut self, nth: usize, configuration: Arc<Configuration>) {
         self.frontends[nth].configuration = Some(configuration.clone());
         let groups = configuration.groups.iter().enumerate();
-        let groups = groups.map(|(p, group)| (self.partition_id(p), group.clone()));
-        let groups: Vec<_> = groups.filter(|(id, _)| self.frontends[nth].has(*id)).collect();
+        let groups = groups.map(|(p, group)| (self.partition_id(p), group.clone())).collect::<Vec<_>>();
         if self.frontends[nth].core.is_some() {
             for (id, group) in groups {
                 self.with_core(nth, |core: &mut Core| core.reconfigure(id, group));
@@ -143,7 +135,7 @@ impl World {
             let now = self.now;
             // A new connection learns the worker's boot generation.
             let generation = self.workers[worker].generation();
-            let ring_manager = self.ring_manager(nth);
+            let ring_manager = self.frontends[nth].ring_manager.as_mut();
             let member =
                 ring_manager.is_some_and(|ring_manager| ring_manager.is_member_since(worker, generation));
             let frontend = &mut self.frontends[nth];
@@ -317,17 +309,14 @@ impl World {
         }
         self.plan_attend(nth, self.now);
         let looks = if self.calm { self.now <= self.steady_at } else { self.random.percent(10) };
-        let cores = if self.plan.has_shards() { self.tenures_of(nth) } else { vec![nth] };
         if self.plan.planned && looks {
-            cores.iter().for_each(|nth| self.plan_drive(*nth, self.now));
+            self.plan_drive(nth, self.now);
         }
         self.plan_pulse(nth);
         if self.runtime.is_some() {
             // The gateway's tasks may have timers that are due.
-            cores.iter().for_each(|nth| self.with_core(*nth, |_| ()));
+            self.with_core(nth, |_| ());
         }
-        self.send_report(nth);
-        self.plan_look(nth, self.now);
     }
 
     pub(crate) fn plan_pulse(&mut self, nth: usize) {

@@ -30,7 +30,7 @@ impl World {
         let worker = self.random.index(self.workers.len());
         let frontend = self.random.index(self.frontends.len());
         let lasts = self.random.spread(MILLISECOND, self.plan.fault_duration);
-        let (until, process) = (self.now + lasts, self.frontends[frontend].process);
+        let until = self.now + lasts;
         self.trace
             .say(self.now, || format!("{fault:?} of w{} or f{} until {until}", worker + 1, frontend + 1));
         match fault {
@@ -60,11 +60,13 @@ impl World {
             Fault::Backup => self.back_up(worker),
             Fault::Pause => self.workers[worker].paused_until = until,
             Fault::SlowDisks => self.slow_disks(until),
-            Fault::Reshard => self.order_shards(),
-            Fault::Stop => self.order_stop(process),
-            Fault::Estrangement => self.estrange(process, until + self.plan.fault_duration / 2),
-            Fault::FrontendPause => self.pause_host(process, until),
-            Fault::Lag => self.lag(process, until + self.plan.fault_duration / 2),
+            Fault::Estrangement => {
+                self.frontends[frontend].unaware_until = until + self.plan.fault_duration / 2;
+            }
+            Fault::FrontendPause => {
+                let paused_until = &mut self.frontends[frontend].paused_until;
+                *paused_until = until.max(*paused_until);
+            }
             Fault::LeaseReturn => self.give_lease_back(frontend),
             Fault::Exit => self.begin_exit(),
             Fault::Failover => self.fail_over(),
@@ -106,12 +108,8 @@ impl World {
     }
 
     pub(crate) fn crash_frontend(&mut self, frontend: usize, until: Time) {
-        let frontend = self.frontends[frontend].process;
         if !self.frontends[frontend].is_running() || !self.can_spare(frontend) {
             return;
-        }
-        if self.plan.has_shards() {
-            self.crash_host(frontend);
         }
         self.stop_frontend(frontend);
         self.agenda.plan(until, Event::StartFrontend(frontend));

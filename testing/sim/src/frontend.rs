@@ -8,7 +8,7 @@ use std::time::Duration;
 use tercet_common::pages::{Pager, Source};
 use tercet_common::{Ballot, Epoch, Incarnation, Key, PartitionId, VectorClock, WorkerId};
 use tercet_core::{Core, FilterBudget, Group, Missed, Tuning, WorkerIx};
-use tercet_ring::{Partitions, RingConfig};
+use tercet_ring::RingConfig;
 
 use crate::agenda::Time;
 use crate::aim::InDoubtWrite;
@@ -17,8 +17,6 @@ use crate::driver::Driver;
 use crate::network::Stream;
 use crate::ring::Configuration;
 use crate::ring_manager::RingManager;
-use crate::shards::host::Host;
-use crate::shards::tenure::SimulatedTenure;
 use crate::tasks::Tasks;
 use crate::tenure::Tenure;
 
@@ -42,16 +40,11 @@ pub(crate) struct Link {
     pub suspected_until: Time,
 }
 
-/// A simulated frontend process or, in a schedule with shards, one tenure that such a process runs.
+/// A simulated frontend process.
 pub(crate) struct Frontend {
-    /// The index of the process that this frontend runs in: its own, or that of its host if it is a shard's tenure. See
-    /// [`crate::shards`].
-    pub process: usize,
-    pub host: Option<Host>,
-    pub held: Option<SimulatedTenure>,
     /// The time until which the process is paused and handles no event.
     pub paused_until: Time,
-    /// The time until which the process acts on no new configuration.
+    /// The time until which the process does not act on a configuration that deposes it.
     pub unaware_until: Time,
     /// The frontend's ring manager, which exists while the process runs.
     pub ring_manager: Option<RingManager>,
@@ -85,11 +78,8 @@ pub(crate) struct Frontend {
 }
 
 impl Frontend {
-    pub(crate) fn new(process: usize, workers: usize, skew: i64) -> Self {
+    pub(crate) fn new(workers: usize, skew: i64) -> Self {
         Self {
-            process,
-            host: None,
-            held: None,
             paused_until: 0,
             unaware_until: 0,
             ring_manager: None,
@@ -145,20 +135,7 @@ impl Frontend {
     }
 
     pub(crate) fn is_running(&self) -> bool {
-        self.ring_manager.is_some() || self.held.is_some()
-    }
-
-    pub(crate) fn partitions(&self) -> Partitions {
-        self.held.as_ref().map_or(Partitions::ALL, |held| held.shard.partitions)
-    }
-
-    pub(crate) fn has(&self, partition: PartitionId) -> bool {
-        self.partitions().has(partition)
-    }
-
-    /// Whether this frontend is a shard's tenure that has ended, and so does no more background work.
-    pub(crate) fn has_ended(&self) -> bool {
-        self.held.as_ref().is_some_and(SimulatedTenure::has_ended)
+        self.ring_manager.is_some()
     }
 
     /// Returns the identity of this frontend's present connection to a worker. `nth` is the frontend's own index.
@@ -167,7 +144,7 @@ impl Frontend {
     }
 
     pub(crate) fn kill(&mut self) {
-        (self.ring_manager, self.host, self.held) = (None, None, None);
+        self.ring_manager = None;
         (self.paused_until, self.unaware_until) = (0, 0);
         (self.core, self.tenure, self.claimed, self.in_doubt) = (None, None, None, None);
         self.driver = Driver::default();

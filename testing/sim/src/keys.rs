@@ -28,10 +28,11 @@ fn key(tag: &str, nth: usize) -> Key {
     Key::new(Database::ZERO, format!("{{{tag}}}{nth}")).expect("a short key")
 }
 
-/// Returns the keys of a schedule: `count` keys spread round-robin over `partitions`, repeated for each database.
-pub(crate) fn keys(count: usize, partitions: &[usize], databases: u16) -> Vec<SimKey> {
+/// Returns the keys of a schedule: `count` keys spread round-robin over the first `partitions`, repeated for
+/// each database.
+pub(crate) fn keys(count: usize, partitions: usize, databases: u16) -> Vec<SimKey> {
     let sim_key = |database, nth: usize| {
-        let key = key(&TAGS[partitions[nth % partitions.len()]], nth).within(database);
+        let key = key(&TAGS[nth % partitions], nth).within(database);
         SimKey { partition: key.partition(), hash: key.hash(), key }
     };
     let databases = (0..databases).filter_map(Database::new);

@@ -83,7 +83,7 @@ impl World {
         let length = Duration::from_micros(*self.random.pick(&[0, longest / 4, longest, longest, longest]));
         let (rate, time) = (Rate::draw(&mut self.random), self.shared_time.clone());
         self.trace.say(self.now, || format!("f{} has leases of {length:?} at {rate:?}", nth + 1));
-        let log = self.log_of(&self.frontends[nth]);
+        let log = self.log_partition();
         let Frontend { core: Some(core), configuration: Some(ring), .. } = &mut self.frontends[nth] else {
             return;
         };
@@ -91,8 +91,8 @@ impl World {
         core.use_leases(length, Box::new(clock), log.map(|id| (id, ring.groups[id.index()].clone())));
     }
 
-    fn log_of(&self, frontend: &Frontend) -> Option<PartitionId> {
-        self.plan.transactions.then(|| frontend.partitions().first)
+    fn log_partition(&self) -> Option<PartitionId> {
+        self.plan.transactions.then_some(PartitionId::MIN)
     }
 
     pub(crate) fn give_lease_back(&mut self, nth: usize) {

@@ -13,8 +13,7 @@ use tercet_sim::{Campaign, Kind, Report, Totals, Trace, run_traced};
 const LINE_EVERY: Duration = Duration::from_secs(10);
 /// The number of violations after which a run stops. That many are enough to debug.
 const VIOLATIONS_MAX: usize = 10;
-/// The number of schedules from which a run must show full coverage: every rare branch if it has all kinds, and every
-/// milestone if it has shards.
+/// The number of schedules from which a run must show full coverage of the rare branches, if it has all kinds.
 const THOROUGH_SCHEDULES: u64 = 20_000;
 
 /// Runs seeded schedules of the real coordinator and replica through a simulated network, and
@@ -28,7 +27,7 @@ struct Arguments {
     /// The first seed
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// Only the seeds of this kind. Those of `shards` begin at 10^12, which is added to a lower --from
+    /// Only the seeds of this kind
     #[arg(long)]
     kind: Option<Kind>,
     /// Damage one copy of each key, too. This adds 5 * 10^11 to the seeds
@@ -75,10 +74,8 @@ fn main() -> ExitCode {
         return show(seed);
     }
     let threads = arguments.threads.or_else(|| Some(std::thread::available_parallelism().ok()?.get()));
-    let is_relative = arguments.kind == Some(Kind::Shards) && arguments.from < Kind::SHARDS_FROM;
     let campaign = Campaign {
         from: arguments.from
-            + if is_relative { Kind::SHARDS_FROM } else { 0 }
             + if arguments.damage { Kind::DAMAGE_FROM } else { 0 }
             + if arguments.leases { Kind::LEASES_FROM } else { 0 },
         seeds: arguments.seeds,
@@ -155,13 +152,7 @@ fn conclude(campaign: Campaign, totals: &Totals) -> ExitCode {
     totals.reached.iter().for_each(|(branch, count)| println!("{count:>12} {branch:?}"));
     let unreached = totals.unreached();
     unreached.iter().for_each(|branch| println!("{:>12} {branch:?}", "never"));
-    let has_gaps = if Kind::of(campaign.from) == Kind::Shards {
-        totals.passed.iter().for_each(|(milestone, count)| println!("{count:>12} {milestone:?}"));
-        totals.unpassed().iter().for_each(|milestone| println!("{:>12} {milestone:?}", "never"));
-        !totals.unpassed().is_empty()
-    } else {
-        campaign.kind.is_none() && !unreached.is_empty()
-    };
+    let has_gaps = campaign.kind.is_none() && !unreached.is_empty();
     println!("{}", line(totals));
     let has_failed = !totals.violations.is_empty() || has_gaps && totals.schedules >= THOROUGH_SCHEDULES;
     if has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS }

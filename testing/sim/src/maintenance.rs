@@ -8,6 +8,7 @@ use tercet_healing::Stable;
 use tercet_healing::delta::{DeltaJob, Peer};
 use tercet_healing::expired::Clocks;
 use tercet_healing::tombstones::Selection;
+use tercet_ring::Partitions;
 
 use crate::agenda::{MILLISECOND, Time};
 use crate::client::wall;
@@ -29,15 +30,13 @@ impl World {
         }
         let frontend = self.random.index(self.frontends.len());
         let partition = self.random.index(self.plan.partitions);
-        let frontend =
-            if self.plan.has_shards() { self.owner(self.partition_id(partition)) } else { frontend };
         if let Some(group) = self.stable(frontend, partition) {
             let job = match self.random.below(10) {
                 0..2 if self.plan.swaps => HealingJob::SettleUnknown(group.partition),
                 0..3 => HealingJob::Compare(group),
                 3..5 => HealingJob::Collect(group, Selection::All),
                 5..7 => HealingJob::Collect(group, self.names_in(partition)),
-                _ => HealingJob::Delta(self.delta(frontend, &group)),
+                _ => HealingJob::Delta(self.delta(&group)),
             };
             self.start_task(frontend, job);
         }
@@ -68,7 +67,7 @@ impl World {
         let keys = self.keys.iter().filter(|key| key.partition == group.partition);
         let rows = keys.filter_map(|key| disk.peek(key.partition, key.hash).row);
         let rows = Vec::from_iter(rows.filter(|row| row.content.is_expired(now)));
-        if rows.is_empty() || !frontend.serves() || !frontend.has(group.partition) {
+        if rows.is_empty() || !frontend.serves() {
             return;
         }
         if let Some(tenure) = &mut frontend.tenure {
@@ -92,7 +91,7 @@ impl World {
     /// or if the frontend is not running.
     pub(crate) fn stable(&self, frontend: usize, partition: usize) -> Option<Stable> {
         let frontend = &self.frontends[frontend];
-        frontend.core.as_ref().filter(|_| !frontend.has_ended())?;
+        frontend.core.as_ref()?;
         let group = &frontend.configuration.as_ref()?.groups[partition];
         let id = self.partition_id(partition);
         (!group.is_joint()).then(|| Stable {
@@ -102,7 +101,7 @@ impl World {
         })
     }
 
-    fn delta(&mut self, frontend: usize, group: &Stable) -> DeltaJob {
+    fn delta(&mut self, group: &Stable) -> DeltaJob {
         let target = *self.random.pick(&group.replicas);
         // All replicas are targets after a failover.
         let targets = if target == group.replicas[0] { group.replicas.clone() } else { vec![target] };
@@ -111,11 +110,16 @@ impl World {
             Peer { worker: *worker, uuid: of.voter.uuid.clone(), journal_seq: of.disk.journal_seq() }
         };
         DeltaJob {
-            partitions: self.frontends[frontend].partitions(),
+            partitions: Partitions::ALL,
             left_out: [].into(),
             targets,
             peers: group.replicas.iter().map(peer).collect(),
         }
+    }
+
+    /// Returns the index of the first frontend that has a core, or 0 if none has.
+    fn owner(&self) -> usize {
+        self.frontends.iter().position(|frontend| frontend.core.is_some()).unwrap_or(0)
     }
 
     /// Compares or scrubs every partition, after the faults have ended, until all replicas are found equal.
@@ -123,7 +127,7 @@ impl World {
         for _ in 0..COMPARISONS_MAX {
             self.found_equal = 0;
             for partition in 0..self.plan.partitions {
-                let owner = self.owner(self.partition_id(partition));
+                let owner = self.owner();
                 match self.stable(owner, partition) {
                     Some(group) if self.plan.victims.is_some() => {
                         self.start_task(owner, HealingJob::Scrub(group))
@@ -143,7 +147,7 @@ impl World {
 
     pub(crate) fn collect_all(&mut self) {
         for partition in 0..self.plan.partitions {
-            let owner = self.owner(self.partition_id(partition));
+            let owner = self.owner();
             if let Some(group) = self.stable(owner, partition) {
                 self.start_task(owner, HealingJob::Collect(group, Selection::All));
             }

@@ -133,10 +133,7 @@ impl World {
         }
         let listed = self.pages.durable.0.lock().keys().filter_map(PageName::parse).collect();
         let key = self.random.pick(&self.keys).key.clone();
-        let sweeper = &self.frontends[frontend];
-        if sweeper.has(key.partition()) && !sweeper.has_ended() {
-            self.plan_page_step(frontend, sweeper.life, PageStep::BeginSweep(key, listed));
-        }
+        self.plan_page_step(frontend, self.frontends[frontend].life, PageStep::BeginSweep(key, listed));
     }
 
     /// Checks that the highest version of each key, if it is chosen, can be read from the durable pages.

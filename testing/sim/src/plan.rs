@@ -16,7 +16,7 @@ use crate::aim::Aim;
 use crate::damage::Victims;
 use crate::random::Random;
 
-/// The kinds of schedules. Consecutive seeds take turns, up to those of [`Kind::Shards`].
+/// The kinds of schedules. Consecutive seeds take turns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Kind {
     /// Several frontends write single keys at once
@@ -27,16 +27,11 @@ pub enum Kind {
     Recoveries,
     /// Flushes, swaps and blocked clients, through the real runner
     Databases,
-    /// Several shards that move, fail over and change their number
-    Shards,
 }
 
 impl Kind {
-    /// The first seed whose schedule has shards. All higher seeds have them too.
-    pub const SHARDS_FROM: u64 = 1_000_000_000_000;
-
     /// The offset that turns a seed of any kind into one whose schedule also damages copies.
-    pub const DAMAGE_FROM: u64 = Self::SHARDS_FROM / 2;
+    pub const DAMAGE_FROM: u64 = 500_000_000_000;
 
     /// The offset that turns a seed of any kind into one whose schedule also uses read leases.
     pub const LEASES_FROM: u64 = Self::DAMAGE_FROM / 2;
@@ -47,7 +42,7 @@ impl Kind {
 
     pub fn of(seed: u64) -> Self {
         let turns = [Self::Registers, Self::Transactions, Self::Recoveries, Self::Databases];
-        if seed >= Self::SHARDS_FROM { Self::Shards } else { turns[(seed % turns.len() as u64) as usize] }
+        turns[(seed % turns.len() as u64) as usize]
     }
 }
 
@@ -88,16 +83,10 @@ pub(crate) enum Fault {
     Exit,
     /// Disks pause for longer than a command's deadline. See [`crate::slow`].
     SlowDisks,
-    /// An operator orders another number of shards.
-    Reshard,
-    /// A frontend hands its shards over, and restarts.
-    Stop,
-    /// A frontend loses its shards without learning of it.
+    /// A frontend is deposed without learning of it.
     Estrangement,
-    /// A frontend stands still with all its shards.
+    /// A frontend stands still.
     FrontendPause,
-    /// A frontend's reports are stale for a while.
-    Lag,
     /// A frontend gives its lease back, and goes on serving.
     LeaseReturn,
 }
@@ -205,27 +194,12 @@ pub(crate) struct Plan {
     pub virtual_nodes: u32,
     /// Whether clients go through the real runner and coordinator. See [`crate::gateway`].
     pub gateways: bool,
-    /// The indexes of the partitions that have keys, in a schedule with shards. It is empty otherwise.
-    pub slots: Vec<usize>,
-    /// The percentage of shards' tenures that end without waiting for their running commands.
-    pub hasty: u64,
-    /// The percentage of the steps of shard moves and reshardings after which a fault is injected.
-    pub strikes_at_milestones: u64,
 }
 
 impl Plan {
     /// Returns roughly the longest time that a put takes without faults.
     pub(crate) fn round_trip(&self) -> Time {
         2 * self.delay.0 + self.commit_time
-    }
-
-    pub(crate) fn has_shards(&self) -> bool {
-        !self.slots.is_empty()
-    }
-
-    /// Returns the stride between keys that may share a transaction: their indexes must differ by a multiple of it.
-    pub(crate) fn stride(&self) -> usize {
-        self.slots.len().max(1)
     }
 
     /// Turns the plan into one about healing, in which rings change, disks are lost and tombstones are collected all
@@ -331,46 +305,6 @@ impl Plan {
             [5, 50, 50, 150].map(Duration::from_millis);
     }
 
-    /// Turns the plan into one in which shards move and change their number every few commands. Two partitions have
-    /// keys, two each.
-    fn shard(&mut self, random: &mut Random) {
-        if random.percent(10) {
-            self.use_databases(random);
-            (self.flushes, self.swaps) = (true, false);
-        }
-        (self.frontends, self.partitions) = (random.between(2, 3) as usize, *random.pick(&[3, 3, 4]));
-        self.slots = (0..self.partitions).collect();
-        while self.slots.len() > 2 {
-            self.slots.remove(random.index(self.slots.len()));
-        }
-        (self.keys, self.transaction_keys) = (2 * self.slots.len(), 2);
-        if self.faults.contains(&Fault::LostDisk) {
-            self.faults.push(Fault::RingChange);
-        } else {
-            self.workers = 3 + usize::from(self.faults.contains(&Fault::RingChange) || random.percent(30));
-        }
-        self.faults.retain(|fault| *fault != Fault::Claim);
-        let own = [Fault::Stop, Fault::Estrangement, Fault::FrontendPause, Fault::Lag, Fault::FrontendCrash];
-        self.faults.extend(own.into_iter().filter(|_| random.percent(45)).flat_map(|fault| [fault; 2]));
-        self.faults.extend(vec![Fault::Reshard; 1 + random.index(self.faults.len())]);
-        if random.percent(75) {
-            (self.late, self.lost, self.failing_commits) = (self.late / 2, 0, 0);
-            (self.delay, self.commit_time) = ((400, 30 * MILLISECOND), MILLISECOND);
-        }
-        self.planned &= random.percent(10);
-        self.maintenance &= random.percent(40);
-        if random.percent(70) {
-            self.padding = self.padding.min(150);
-            self.page_sizes = Sizes::REAL;
-        }
-        (self.clients, self.operations) = (random.between(2, 3) as usize, random.between(20, 36) as usize);
-        self.think_time = random.between(3, 20) * MILLISECOND + self.round_trip();
-        self.fault_interval = self.think_time * random.between(1, 6) + 40 * MILLISECOND;
-        self.fault_duration = random.spread(80 * MILLISECOND, 400 * MILLISECOND);
-        self.lazy_checkpoints = random.percent(60);
-        (self.hasty, self.strikes_at_milestones) = (*random.pick(&[0, 30, 100]), *random.pick(&[0, 10, 25]));
-    }
-
     /// Picks a few of the core's rare branches at random, and for each the fault to inject when it is reached.
     fn aim(&mut self, random: &mut Random) {
         let share = *random.pick(&[0, 10, 20, 30]);
@@ -395,9 +329,6 @@ impl Plan {
             if plan.swaps && random.percent(40) {
                 plan.swap_in_doubt_writes(random);
             }
-        }
-        if kind == Kind::Shards {
-            plan.shard(random);
         }
         plan.aim(random);
         plan
@@ -483,9 +414,6 @@ impl Plan {
                 random.between(1, 6) as u32
             },
             gateways: false,
-            slots: Vec::new(),
-            hasty: 0,
-            strikes_at_milestones: 0,
         };
         if plan.operations == 17 {
             // Store every value as a body, outside its row.

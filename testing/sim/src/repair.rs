@@ -26,9 +26,6 @@ impl World {
     pub(crate) fn repair(&mut self, nth: usize) {
         let frontend = &mut self.frontends[nth];
         frontend.repair_planned = false;
-        if frontend.has_ended() {
-            return;
-        }
         let is_gone = |worker: WorkerIx| self.workers[usize::from(worker)].is_gone;
         frontend.missed_keys.retain(|(worker, _)| !is_gone(*worker));
         frontend.missed_flushes.retain(|(worker, _), _| !is_gone(*worker));

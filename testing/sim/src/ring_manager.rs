@@ -150,12 +150,6 @@ impl RingManager {
         self.rules.remind();
     }
 
-    /// Makes the ring manager read the workers' registers again. Call it when another frontend knows a newer
-    /// configuration.
-    pub(crate) fn reread(&mut self) {
-        self.rules.reread();
-    }
-
     /// Returns the calls to workers that the ring manager wants to make at the time `now`.
     pub(crate) fn due(&mut self, now: Time) -> Vec<WorkerCall> {
         self.rules.due(&self.workers, CALLS_MAX, Duration::from_micros(now))

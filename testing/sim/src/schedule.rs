@@ -6,7 +6,6 @@ use crate::agenda::SECOND;
 use crate::aim::Reached;
 use crate::history::Purpose;
 use crate::model::Command;
-use crate::shards::milestones::Passed;
 use crate::trace::Trace;
 use crate::worker::Worker;
 use crate::world::World;
@@ -14,11 +13,9 @@ use crate::world::World;
 /// The longest simulated time for which a schedule's clients work amid faults. The calm phase begins then at the
 /// latest.
 const RUSH_MAX: u64 = 5 * SECOND;
-/// The number of events after which faults end in a schedule without shards. Longer schedules are mostly frontends that
-/// outbid each other.
+/// The number of events after which faults end in a schedule. Longer schedules are mostly frontends that outbid
+/// each other.
 const RUSH_EVENTS_MAX: u64 = 5_000;
-/// The number of events after which faults end in a schedule with shards. It is enough for several reshardings.
-const SHARDS_RUSH_EVENTS_MAX: u64 = 3_500;
 
 /// The result of one schedule: its violation, if there was one, and counts of what it covered.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,21 +27,12 @@ pub struct Report {
     pub answered: u64,
     pub uncertain: u64,
     pub reached: Reached,
-    pub passed: Passed,
 }
 
 impl Report {
     /// Returns an empty report for a seed.
     pub(crate) fn of(seed: u64) -> Self {
-        Self {
-            seed,
-            violation: None,
-            events: 0,
-            answered: 0,
-            uncertain: 0,
-            reached: Reached::new(),
-            passed: Passed::new(),
-        }
+        Self { seed, violation: None, events: 0, answered: 0, uncertain: 0, reached: Reached::new() }
     }
 }
 
@@ -72,16 +60,14 @@ pub fn run_traced(seed: u64, trace: Trace) -> (Report, Trace) {
         answered,
         uncertain,
         reached: world.aiming.reached,
-        passed: world.sharding.milestone_log.passed,
     };
     (report, world.trace)
 }
 
 impl World {
     fn live(&mut self) {
-        let events_max = if self.plan.has_shards() { SHARDS_RUSH_EVENTS_MAX } else { RUSH_EVENTS_MAX };
         self.run(RUSH_MAX, |world| {
-            world.to_issue == 0 && world.record.unanswered() == 0 || world.events > events_max
+            world.to_issue == 0 && world.record.unanswered() == 0 || world.events > RUSH_EVENTS_MAX
         });
         self.calm_down();
         if self.plan.transactions {
@@ -130,15 +116,12 @@ impl World {
         if self.violation.is_none() && self.plan.transactions {
             self.check_serializable();
         }
-        self.check_reshardings();
     }
 
     /// Checks that a command succeeds on every key, through every frontend that serves it.
     pub(crate) fn use_every_key(&mut self, command: Command, level: ReadLevel) {
         for frontend in 0..if self.plan.transactions { 1 } else { self.frontends.len() } {
             for key in 0..self.keys.len() {
-                let frontend =
-                    if self.plan.has_shards() { self.owner(self.keys[key].partition) } else { frontend };
                 match self.runtime {
                     _ if self.violation.is_some() => return,
                     Some(_) => self.call(frontend, Purpose::Final, vec![(key, command)]),

@@ -19,7 +19,7 @@ impl Plan {
         }
         self.tuning.request_timeout = self.tuning.replica_timeout * 2;
         self.tuning.slow_timeout = self.tuning.request_timeout * 3;
-        (self.fault_duration, self.is_only_slow) = (2 * SECOND, random.percent(50) && !self.has_shards());
+        (self.fault_duration, self.is_only_slow) = (2 * SECOND, random.percent(50));
         if self.is_only_slow {
             (self.faults, self.aims, self.frontends) = (Vec::new(), Vec::new(), 1);
             (self.late, self.lost, self.failing_commits, self.planned) = (0, 0, 0, false);

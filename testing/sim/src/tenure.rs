@@ -100,9 +100,6 @@ impl World {
     /// active, one that has not served yet proposes its own claim, and one that has served is stopped as deposed.
     pub(crate) fn may_adopt(&mut self, nth: usize, ring: &RingConfig) -> bool {
         let frontend = &mut self.frontends[nth];
-        if self.plan.has_shards() {
-            return self.now >= frontend.unaware_until;
-        }
         if !self.plan.transactions || ring.is_active(frontend.incarnation) {
             return true;
         }
@@ -148,8 +145,7 @@ impl World {
             limits.batch_max = 100_000;
         }
         let (me, inbox) = (self.frontends[nth].incarnation, Arc::new(move |event| sender.send(event)));
-        let names = Names { partitions: self.frontends[nth].partitions() };
-        let mut transactions = Transactions::new(me, names, &self.plan.tuning, limits, inbox);
+        let mut transactions = Transactions::new(me, Names::UNSHARDED, &self.plan.tuning, limits, inbox);
         // Some tenures write the log as the stored formats up to 14 have it.
         transactions.use_holders(limits.quiet != Duration::from_millis(1));
         let is_tapped = self.archive.as_mut().is_some_and(|archive| archive.taps_next_tenure(me));

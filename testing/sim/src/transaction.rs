@@ -143,8 +143,7 @@ impl World {
         let mut running =
             self.draw_transaction(nth, Purpose::Client(client), first, only_reads, mailbox.clone());
         if self.random.percent(25) {
-            let stride = self.plan.stride();
-            let first = first % stride + stride * self.random.index(self.keys.len() / stride);
+            let first = self.random.index(self.keys.len());
             running.next =
                 Some(Box::new(self.draw_transaction(nth, Purpose::Pipelined, first, only_reads, mailbox)));
         }
@@ -166,7 +165,7 @@ impl World {
         for place in
             0..self.random.between(1, self.keys.len().min(self.plan.transaction_keys) as u64) as usize
         {
-            let key = (first + place * self.plan.stride()) % self.keys.len();
+            let key = (first + place) % self.keys.len();
             let drawn = self.draw_command(key, (self.plan.operations + id + place) as u64);
             let command = if only_reads || drawn == Command::Flush { Command::Get } else { drawn };
             let purpose = if place == 0 { purpose } else { Purpose::Part };

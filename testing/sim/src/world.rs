@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
-use std::rc::Rc;
 use std::sync::Arc;
 
 use tercet_common::{Key, PartitionId, ReplicaReply, ReplicaRequest, WorkerId};
@@ -32,8 +31,6 @@ use crate::plan::{Fault, Kind, Plan};
 use crate::random::Random;
 use crate::ring::first;
 use crate::ring_manager::RingManager;
-use crate::shards::Sharding;
-use crate::shards::reports::Report;
 use crate::trace::Trace;
 use crate::values::Values;
 use crate::worker::{Worker, WorkerEvent};
@@ -159,27 +156,11 @@ pub(crate) enum Event {
         frontend: usize,
         life: u64,
     },
-    /// A frontend process with shards runs its reconciler, and advances its tenures.
-    Look {
-        frontend: usize,
-        life: u64,
-    },
-    Report {
-        frontend: usize,
-        life: u64,
-        sent_at: Time,
-        report: Rc<Report>,
-    },
-    /// A shard's tenure that has ended stops running.
-    DropTenure {
-        frontend: usize,
-        life: u64,
-    },
 }
 
 impl Event {
-    /// Returns the frontend that handles this event, if there is one. The event is postponed while that frontend's
-    /// process is paused.
+    /// Returns the frontend that handles this event, if there is one. The event is postponed while that frontend is
+    /// paused.
     fn frontend(&self) -> Option<usize> {
         match self {
             Self::Reply { stream, .. } => Some(stream.frontend),
@@ -197,10 +178,7 @@ impl Event {
             | Self::CallTimeout { frontend, .. }
             | Self::Attend { frontend, .. }
             | Self::Drive { frontend, .. }
-            | Self::AskTimeout { frontend, .. }
-            | Self::Look { frontend, .. }
-            | Self::Report { frontend, .. }
-            | Self::DropTenure { frontend, .. } => Some(*frontend),
+            | Self::AskTimeout { frontend, .. } => Some(*frontend),
             _ => None,
         }
     }
@@ -233,7 +211,6 @@ pub(crate) struct World {
     pub(crate) pages: Pages,
     pub(crate) archive: Option<Archive>,
     pub(crate) aiming: Aiming,
-    pub(crate) sharding: Sharding,
     pub(crate) record: Record,
     /// The number of operations that clients have yet to begin.
     pub(crate) to_issue: usize,
@@ -270,20 +247,18 @@ impl World {
         let first = first(listed, plan.partitions, plan.virtual_nodes, plan.planned, &mut random);
         let workers = voters.into_iter().map(|voter| Worker::new(voter, plan.partitions)).collect();
         let skew = (plan.skew / MILLISECOND).cast_signed();
-        let mut frontend = |nth| {
+        let frontend = |_| {
             Frontend::new(
-                nth,
                 plan.workers + plan.spares,
                 random.between(0, 2 * skew.unsigned_abs()).cast_signed() - skew,
             )
         };
-        let frontends = (0..plan.frontends).map(&mut frontend).collect();
-        let slots = if plan.has_shards() { plan.slots.clone() } else { (0..plan.partitions).collect() };
+        let frontends = (0..plan.frontends).map(frontend).collect();
         let mut world = Self {
             now: 0,
             shared_time: SharedTime::default(),
             agenda: Agenda::default(),
-            keys: keys(plan.keys, &slots, if Kind::of(seed) == Kind::Databases { 2 } else { 1 }),
+            keys: keys(plan.keys, plan.partitions, if Kind::of(seed) == Kind::Databases { 2 } else { 1 }),
             stored_keys: BTreeSet::new(),
             runtime,
             names,
@@ -295,7 +270,6 @@ impl World {
             workers,
             answers: Answers::new(Values::new(plan.types.clone(), plan.padding)),
             aiming: Aiming::default(),
-            sharding: Sharding::default(),
             pages: Pages::default(),
             archive: Archive::draw(seed, &plan),
             record: Record::default(),
@@ -322,14 +296,7 @@ impl World {
             self.start_worker(worker);
         }
         for frontend in 0..self.lasting_frontends() {
-            match frontend > 0 && self.plan.has_shards() {
-                // Other kinds cover the race to form the cluster.
-                true => self.agenda.plan(10 * self.plan.round_trip(), Event::StartFrontend(frontend)),
-                false => self.start_frontend(frontend),
-            }
-        }
-        if self.plan.has_shards() && self.random.percent(70) {
-            self.order_shards();
+            self.start_frontend(frontend);
         }
         if self.plan.victims.is_some() {
             self.plan_damage();
@@ -384,9 +351,9 @@ impl World {
     }
 
     fn carry_out(&mut self, event: Event) {
-        let process = event.frontend().map(|nth| &self.frontends[self.frontends[nth].process]);
-        if let Some(paused) = process.filter(|process| process.paused_until > self.now) {
-            return self.agenda.plan(paused.paused_until, event);
+        let paused_until = event.frontend().map(|nth| self.frontends[nth].paused_until);
+        if let Some(until) = paused_until.filter(|until| *until > self.now) {
+            return self.agenda.plan(until, event);
         }
         match event {
             Event::Client(client) => self.client_turn(client),
@@ -455,14 +422,6 @@ impl World {
                 self.crash_frontend(frontend, self.now)
             }
             Event::Turn { .. } | Event::Crash { .. } => {}
-            Event::Look { frontend, life } if self.lives(frontend, life) => self.look(frontend),
-            Event::Report { frontend, life, sent_at, report } if self.lives(frontend, life) => {
-                self.hear_report(frontend, sent_at, &report);
-            }
-            Event::DropTenure { frontend, life } if self.lives(frontend, life) => {
-                self.stop_frontend(frontend)
-            }
-            Event::Look { .. } | Event::Report { .. } | Event::DropTenure { .. } => {}
             Event::Maintenance => self.maintenance_job(),
             Event::Sweep(partition) => self.sweep_everywhere(partition),
             Event::Damage => self.damage(),
@@ -504,31 +463,25 @@ impl World {
         }
     }
 
-    /// Returns how many frontends run at the start, and again after the faults have ended. With transactions and no
-    /// shards that is one, and otherwise all.
+    /// Returns how many frontends run at the start, and again after the faults have ended. With transactions that
+    /// is one, and otherwise all.
     pub(crate) fn lasting_frontends(&self) -> usize {
-        if self.plan.transactions && !self.plan.has_shards() { 1 } else { self.frontends.len() }
+        if self.plan.transactions { 1 } else { self.frontends.len() }
     }
 
     pub(crate) fn start_frontend(&mut self, nth: usize) {
-        if self.frontends[nth].is_running()
-            || nth >= self.plan.frontends
-            || self.calm && nth >= self.lasting_frontends()
-        {
+        if self.frontends[nth].is_running() || self.calm && nth >= self.lasting_frontends() {
             return;
         }
         let first = self.first.clone();
         self.frontends[nth].start(nth, self.now, first, self.plan.pulse);
         let life = self.frontends[nth].life;
         self.trace.say(self.now, || format!("f{} starts its life {life}", nth + 1));
-        if self.plan.has_shards() {
-            self.start_host(nth);
-        }
         self.plan_links(nth);
         self.plan_pulse(nth);
     }
 
-    pub(crate) fn plan_links(&mut self, nth: usize) {
+    fn plan_links(&mut self, nth: usize) {
         let life = self.frontends[nth].life;
         for worker in 0..self.workers.len() {
             let at = self.now + self.random.spread(50, 5 * MILLISECOND);
@@ -617,7 +570,6 @@ impl World {
         self.maybe_sweep(nth);
         self.poll_tasks(nth);
         self.plan_turn(nth);
-        self.watch_tenure(nth);
     }
 
     fn plan_tick(&mut self, nth: usize, next: Option<Time>) {
@@ -640,7 +592,8 @@ impl World {
         // Duplicates take twice as long, and a paused worker receives them slightly later still.
         self.quiet_at = now + 2 * self.plan.delay.1 + 2 * MILLISECOND;
         self.steady_at = now + PULSES_TO_STEADY * self.plan.pulse;
-        self.calm_hosts();
+        // A frontend's pause runs its course.
+        self.quiet_at = self.frontends.iter().map(|it| it.paused_until).fold(self.quiet_at, Time::max);
         for worker in 0..self.workers.len() {
             let paused = &mut self.workers[worker];
             paused.paused_until = paused.paused_until.min(now + MILLISECOND);
@@ -669,15 +622,12 @@ impl World {
         let is_idle = |f: &Frontend| f.is_idle() && f.number() == newest && self.uses_all(f);
         self.record.unanswered() == 0
             && (self.now > self.steady_at || !self.plan.planned)
-            && match self.plan.has_shards() {
-                true => self.are_shards_at_rest(),
-                false => self.frontends[..self.lasting_frontends()].iter().all(is_idle),
-            }
+            && self.frontends[..self.lasting_frontends()].iter().all(is_idle)
             && self.workers.iter().all(Worker::is_idle)
     }
 
     /// Whether the frontend's links to all running members are usable for data requests.
-    pub(crate) fn uses_all(&self, frontend: &Frontend) -> bool {
+    fn uses_all(&self, frontend: &Frontend) -> bool {
         let Some(configuration) = &frontend.configuration else { return false };
         let mut members = (0..self.workers.len()).filter(|slot| {
             let worker = &self.workers[*slot];
@@ -696,9 +646,6 @@ impl World {
             let ring_manager = frontend.ring_manager.as_ref().is_some_and(RingManager::is_at_rest);
             let ring = (frontend.number(), ring_manager, frontend.driver.rests, frontend.tasks.is_idle());
             let _ = write!(left, " f{}: {core:?}, missed {missed:?}, ring {ring:?};", nth + 1);
-            if let Some(held) = &frontend.held {
-                let _ = write!(left, " {held:?};");
-            }
         }
         for (nth, worker) in self.workers.iter().enumerate() {
             let _ = write!(left, " w{}: {};", nth + 1, if worker.is_idle() { "idle" } else { "busy" });

@@ -41,23 +41,14 @@ const KILLERS: &[(Mutant, u64)] = &[
     (Mutant::PieceUnverified, Kind::DAMAGE_FROM + 26),
     (Mutant::DamagedValueVotes, Kind::DAMAGE_FROM + 414),
     (Mutant::UncheckedFromOne, Kind::DAMAGE_FROM + 244),
-    (Mutant::MoveWithoutEpochs, Kind::SHARDS_FROM + 98),
-    (Mutant::ReshardWithoutEpochs, Kind::SHARDS_FROM + 3_376),
-    (Mutant::TenureResumed, Kind::SHARDS_FROM + 429),
-    (Mutant::ReshardPastFailure, Kind::SHARDS_FROM + 66),
-    (Mutant::ClosedByEarlierTenure, Kind::SHARDS_FROM + 515),
-    (Mutant::CloseUnrecovered, Kind::SHARDS_FROM + 777),
-    (Mutant::CloseUnapplied, Kind::SHARDS_FROM + 20),
-    (Mutant::CloseUntrimmed, Kind::SHARDS_FROM + 830),
-    (Mutant::BeginAfterClose, Kind::SHARDS_FROM + 125),
 ];
 
 /// How many seeds of the same kind to try if the listed one no longer catches the mutant. Some are caught
 /// by one schedule in 400.
 const SEEDS_MAX: usize = 2_000;
 
-/// Mutants that fewer than one schedule in a thousand catches. `tests::mutants` in each rule's
-/// module covers them.
+/// Mutants that fewer than one schedule in a thousand catches, or none. A directed test beside the rule covers each, or
+/// `testing/whole-program-sim/tests` does.
 const DIRECTED: &[Mutant] = &[
     Mutant::ForgetPromises,
     Mutant::RowUnverified,
@@ -154,6 +145,15 @@ const DIRECTED: &[Mutant] = &[
     Mutant::ThinUnfilled,
     Mutant::CollectWhileBehind,
     Mutant::TimeGoesBack,
+    Mutant::MoveWithoutEpochs,
+    Mutant::ReshardWithoutEpochs,
+    Mutant::TenureResumed,
+    Mutant::ReshardPastFailure,
+    Mutant::ClosedByEarlierTenure,
+    Mutant::CloseUnrecovered,
+    Mutant::CloseUnapplied,
+    Mutant::CloseUntrimmed,
+    Mutant::BeginAfterClose,
     Mutant::CopyPastLease,
     Mutant::LeaseWhileJoint,
     Mutant::LeaseForgotten,

@@ -1,8 +1,8 @@
 //! Runs a few hundred schedules, which every change must pass. The program `tercet-sim` runs the millions.
 
-use tercet_sim::{Campaign, Kind, Milestone, Totals, Trace, run_traced};
+use tercet_sim::{Campaign, Kind, Trace, run_traced};
 
-fn survive(from: u64, seeds: u64) -> Totals {
+fn survive(from: u64, seeds: u64) {
     let campaign = Campaign { from, seeds, kind: None, time: None, threads: 2, violations_max: 1 };
     let totals = campaign.run(|| (), |_| ());
     let first = totals
@@ -12,7 +12,6 @@ fn survive(from: u64, seeds: u64) -> Totals {
     assert_eq!(first, None, "(seed, what must not be)");
     // The schedules must not be so rough that nothing happens in them.
     assert!(totals.answered > seeds * 20, "{totals:?}");
-    totals
 }
 
 #[test]
@@ -32,22 +31,12 @@ fn schedules_with_damaged_copies_violate_no_invariant() {
 #[ignore = "slow: runs many schedules"]
 fn schedules_with_read_leases_violate_no_invariant() {
     survive(Kind::LEASES_FROM, 60);
-    survive(Kind::SHARDS_FROM + Kind::LEASES_FROM, 10);
 }
 
 #[test]
-#[ignore = "slow: runs many schedules"]
-fn schedules_with_shards_violate_no_invariant() {
-    let mut unpassed = survive(Kind::SHARDS_FROM, 100).unpassed();
-    // These milestones need a gateway, which few schedules have.
-    unpassed.retain(|milestone| !matches!(milestone, Milestone::SplitRenumbered | Milestone::ShardFlushed));
-    assert_eq!(unpassed, []);
-}
-
-#[test]
-#[ignore = "slow: runs thirty simulations twice"]
+#[ignore = "slow: runs two dozen simulations twice"]
 fn a_seed_replays_exactly() {
-    for seed in (0..24).chain((Kind::SHARDS_FROM..).take(6)) {
+    for seed in 0..24 {
         let traces = [(), ()].map(|()| match run_traced(seed, Trace::Keep(Vec::new())) {
             (_, Trace::Keep(lines)) => lines,
             _ => Vec::new(),

@@ -5,15 +5,13 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, pending};
 use futures_util::{FutureExt, TryFutureExt};
 use tercet_commands::{Awaited, Call, Entry, KeyUse, Reply, Wait};
-use tercet_common::{Database, Databases};
+use tercet_common::Databases;
 use tercet_coordinator::{Coordinator, OpError};
-use tercet_ring::Partitions;
 use tercet_runner::{Failure, blocking};
 
 use crate::client::ClientReply;
 use crate::history::Purpose;
 use crate::model::{Answer, Command};
-use crate::shards::milestones::Milestone;
 use crate::transaction::Commands;
 use crate::world::World;
 
@@ -23,8 +21,8 @@ impl World {
     /// Draws a client's next request, which may be `command` on `key`, a flush, a swap or a blocking call, and starts
     /// it at the gateway of frontend `nth`.
     pub(crate) fn issue_to_gateway(&mut self, nth: usize, purpose: Purpose, key: usize, command: Command) {
-        let (count, stride, own) = (self.keys.len(), self.plan.stride(), self.frontends[nth].partitions());
-        let other = (key + stride * (1 + self.random.index(count / stride - 1))) % count;
+        let count = self.keys.len();
+        let other = (key + 1 + self.random.index(count - 1)) % count;
         let ok = |()| Reply::OK;
 
         if self.plan.swaps_in_doubt_writes {
@@ -49,11 +47,7 @@ impl World {
             _ if command == Command::Get => self.call(nth, purpose, vec![(key, command)]),
             0..14 if self.plan.flushes => {
                 let flushed = *self.random.pick(&[Databases::CLIENTS, self.keys[key].key.database().into()]);
-                let flushed = if own == Partitions::ALL { flushed } else { Database::ZERO.into() };
-                self.pass_if(own != Partitions::ALL, Milestone::ShardFlushed);
-                let keys = (0..count).filter(|key| {
-                    flushed.has(self.keys[*key].key.database()) && own.has(self.keys[*key].partition)
-                });
+                let keys = (0..count).filter(|key| flushed.has(self.keys[*key].key.database()));
                 self.start(nth, purpose, keys.map(|key| (key, Command::Clear)).collect(), |coordinator| {
                     async move { coordinator.flush(flushed).await }.map_ok(ok).err_into().boxed()
                 });

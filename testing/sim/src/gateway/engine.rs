@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,7 +22,7 @@ use tercet_coordinator::scrub::ScrubState;
 use tercet_coordinator::status::{ClusterStatus, PartitionStatus};
 use tercet_coordinator::transaction::{Intent, Locked};
 use tercet_coordinator::{
-    Accuracy, Busy, CurrentPage, DrainError, KeyCounts, KeyPage, Need, Op, OpError, ScanFilter, ScanPage,
+    Accuracy, CurrentPage, DrainError, KeyCounts, KeyPage, Need, Op, OpError, ScanFilter, ScanPage,
     WorkerReadError,
 };
 use tercet_core::op::ReadLevel;
@@ -44,9 +44,6 @@ pub(super) struct SimEngine {
     pub partitions: Vec<PartitionId>,
     pub mailbox: Mailbox,
     pub numbering: CurrentNumbering,
-    /// Whether the next flush by flush ballots is to fail. Database 0 then stays under a spare database's number, or is
-    /// emptied later.
-    pub fails_flush: AtomicBool,
     pub next_id: AtomicU64,
     pub under_replicated: AtomicUsize,
 }
@@ -139,9 +136,6 @@ impl Flushes for SimEngine {
     }
 
     fn flush(&self) -> Asked<()> {
-        if self.fails_flush.swap(false, Ordering::Relaxed) {
-            return ready(Err(OpError::Busy(Busy::Database))).boxed();
-        }
         let flushes =
             self.partitions.iter().map(|id| ask(OpError::MOVING, |done| self.mailbox.flush(*id, done)));
         join_all(flushes).map(|outcomes| outcomes.into_iter().collect()).boxed()
@@ -219,7 +213,7 @@ impl World {
         let is_last = pages == LARGE_PAGES || pages == self.plan.partitions && self.random.percent(50);
         let next = PartitionId::all().nth(pages).filter(|_| !is_last).map(RowId::start_of);
         let group = frontend.configuration.as_ref().and_then(|known| known.groups.get(partition.index()));
-        let Some(group) = group.filter(|_| frontend.has(partition)) else {
+        let Some(group) = group else {
             return Ok(ScanPage { rows: Vec::new(), next });
         };
         let answers = |worker| {

@@ -11,8 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tercet_common::Database;
-use tercet_coordinator::databases::numbering::CurrentNumbering;
+use tercet_common::PartitionId;
 use tercet_coordinator::engine::Operations;
 use tercet_coordinator::transaction::Intent;
 use tercet_coordinator::{Coordinator, Need};
@@ -20,7 +19,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 
 use self::engine::SimEngine;
-use crate::tenure::{Mail, Mailbox};
+use crate::tenure::Mailbox;
 use crate::world::World;
 
 /// The asynchronous runtime, with a paused clock, on which the real runner and coordinator of one schedule run. It has
@@ -72,25 +71,6 @@ impl Gateway {
         self.start.is_finished() && !self.coordinator.shows_retired()
     }
 
-    pub(crate) fn stored(&self, database: Database) -> Database {
-        self.engine.numbering.get().stored(database)
-    }
-
-    /// Runs `work` once no flush is under way, or never if one is left unfinished.
-    pub(crate) fn between_flushes(&mut self, work: impl FnOnce(&mut World) + Send + 'static) {
-        let (coordinator, mailbox) = (self.coordinator.clone(), self.engine.mailbox.clone());
-        self.tasks.spawn(async move {
-            if let Ok(turn) = coordinator.excluding(Vec::new()).await
-                && !coordinator.shows_retired()
-            {
-                mailbox.post(Mail::later(move |world| {
-                    work(world);
-                    drop(turn);
-                }));
-            }
-        });
-    }
-
     /// Whether every flushed database has been emptied.
     pub(crate) fn is_idle(&self) -> bool {
         self.engine.numbering.layout().retired.is_empty()
@@ -99,19 +79,13 @@ impl Gateway {
 
 impl World {
     pub(crate) fn gateway(&mut self, frontend: usize, mailbox: Mailbox) -> Gateway {
-        let (own, known) = (self.frontends[frontend].partitions(), &self.frontends[frontend].configuration);
-        let resharding =
-            known.as_ref().and_then(|known| known.ring.resharding.filter(|_| known.ring.is_sharded()));
-        let numbering = resharding.map(|last| CurrentNumbering::of_shard(own, last)).unwrap_or_default();
-        let partitions = own.iter().take_while(|id| id.index() < self.plan.partitions).collect();
-        let (next_id, under_replicated) = Default::default();
-        let fails_flush = (self.plan.has_shards() && self.random.percent(40)).into();
+        let partitions = PartitionId::all().take(self.plan.partitions).collect();
+        let (numbering, next_id, under_replicated) = Default::default();
         Gateway::new(Arc::new(SimEngine {
             frontend,
             partitions,
             mailbox,
             numbering,
-            fails_flush,
             next_id,
             under_replicated,
         }))
