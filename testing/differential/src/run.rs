@@ -161,7 +161,8 @@ fn limit(tercet: &mut Peer) -> anyhow::Result<usize> {
     text.and_then(|text| text.parse().ok()).with_context(|| format!("no limit of values: {reply}"))
 }
 
-enum Verdict {
+/// How the replies of Tercet and Redis to one command compare.
+enum Agreement {
     Equal,
     Deliberate,
     Different,
@@ -341,13 +342,13 @@ impl Run {
         *self.report.by_name.entry(exchange.name()).or_default() += 1;
         self.report.errors += u64::from(matches!(redis, Reply::Error(_)));
         let sound = match self.judge(&exchange) {
-            Verdict::Equal => true,
+            Agreement::Equal => true,
             // A command that only reads leaves the stores equal.
-            Verdict::Deliberate => {
+            Agreement::Deliberate => {
                 TABLE.find(&command[0]).is_some_and(|entry| entry.has(Flag::ReadOnly))
                     || matches!(&*exchange.name(), "object" | "memory" | "xinfo")
             }
-            Verdict::Different => false,
+            Agreement::Different => false,
         };
         self.history.push(command);
         Ok(sound)
@@ -357,29 +358,29 @@ impl Run {
     /// invalidation. `effect` is its label in reports. Returns false if the two differ without an excuse.
     fn compare_effect(&mut self, effect: &str, command: &Command, (redis, tercet): &(Reply, Reply)) -> bool {
         let command = [&words(&[effect])[..], command].concat();
-        !matches!(self.judge(&Exchange { command: &command, redis, tercet }), Verdict::Different)
+        !matches!(self.judge(&Exchange { command: &command, redis, tercet }), Agreement::Different)
     }
 
     /// Decides whether both replies of an exchange are equal, differ deliberately, or differ without an excuse, and
     /// records any difference in the report.
-    fn judge(&mut self, exchange: &Exchange<'_>) -> Verdict {
+    fn judge(&mut self, exchange: &Exchange<'_>) -> Agreement {
         let explain = if self.is_7_2 { differences::deliberate } else { differences::explanation };
         if exchange.is_equal() {
-            return Verdict::Equal;
+            return Agreement::Equal;
         }
         let is_newer = self.is_newer;
         if let Some(difference) =
             explain(exchange).or_else(|| newer::explanation(exchange).filter(|_| is_newer))
         {
             *self.report.deliberate.entry(difference.about).or_default() += 1;
-            return Verdict::Deliberate;
+            return Agreement::Deliberate;
         }
         let [redis, tercet] = [exchange.redis, exchange.tercet].map(Reply::to_string);
         self.differ(
             exchange.command,
             &format!("Redis:  {redis:.CHARACTERS_SHOWN$}\n  Tercet: {tercet:.CHARACTERS_SHOWN$}"),
         );
-        Verdict::Different
+        Agreement::Different
     }
 
     fn differ(&mut self, command: &[Vec<u8>], what: &str) {

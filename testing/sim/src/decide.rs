@@ -27,9 +27,9 @@ use crate::world::{Event, World};
 /// Every ring configuration that any process considered decided, by number. Each allocation that was seen is kept, so
 /// that it is recognised by its pointer the next time, because comparing two configurations is slow.
 #[derive(Default)]
-pub(crate) struct Ledger(BTreeMap<u64, Vec<Arc<RingConfig>>>);
+pub(crate) struct Decisions(BTreeMap<u64, Vec<Arc<RingConfig>>>);
 
-impl Ledger {
+impl Decisions {
     /// Records that a process considers this configuration decided. Returns false if a different configuration has the
     /// same number.
     fn note(&mut self, ring: &Arc<RingConfig>) -> bool {
@@ -51,7 +51,7 @@ impl World {
     /// Returns the newest ring configuration that any process knows to be decided. No simulated process has this global
     /// view.
     pub(crate) fn newest(&self) -> Option<Configuration> {
-        self.ledger.newest().map(|ring| self.configuration(ring))
+        self.decisions.newest().map(|ring| self.configuration(ring))
     }
 
     fn configuration(&self, ring: &Arc<RingConfig>) -> Configuration {
@@ -60,7 +60,7 @@ impl World {
     }
 
     fn note_decided(&mut self, ring: &Arc<RingConfig>) {
-        if !self.ledger.note(ring) {
+        if !self.decisions.note(ring) {
             self.violate(format!("two configurations of number {}", ring.epoch.0));
         }
     }

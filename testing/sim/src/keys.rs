@@ -45,7 +45,7 @@ mod tests {
 
     #[test]
     fn keys_lie_in_the_first_partitions() {
-        let places: Vec<u16> = keys(4, &[0, 1], 1).iter().map(|key| key.partition.get()).collect();
+        let places: Vec<u16> = keys(4, 2, 1).iter().map(|key| key.partition.get()).collect();
         assert_eq!(places, [0, 1, 0, 1]);
     }
 }

@@ -121,7 +121,7 @@ impl World {
     fn lease_flaw(&self, holder: &Frontend) -> Option<&'static str> {
         let (core, ring) = (holder.core.as_ref()?, holder.configuration.as_ref()?);
         let leased = PartitionId::all().take(self.plan.partitions).filter(|id| core.is_leased(*id));
-        for id in leased.flat_map(|id| [id].into_iter().chain(self.log_of(holder))) {
+        for id in leased.flat_map(|id| [id].into_iter().chain(self.log_partition())) {
             let mut owned = self.frontends.iter().filter_map(|other| other.core.as_ref()?.promise_of(id));
             if core.promise_of(id).is_some_and(|own| owned.any(|promise| promise > own)) {
                 return Some("although it is deposed");

@@ -18,7 +18,7 @@ use crate::aim::Aiming;
 use crate::archive::Archive;
 use crate::calls::Envelope;
 use crate::client::Answers;
-use crate::decide::Ledger;
+use crate::decide::Decisions;
 use crate::frontend::Frontend;
 use crate::gateway::Runtime;
 use crate::history::Record;
@@ -199,7 +199,7 @@ pub(crate) struct World {
     /// The first ring configuration, as the frontends' settings give it.
     first: Arc<RingConfig>,
     /// Every configuration that any process knows to be decided.
-    pub(crate) ledger: Ledger,
+    pub(crate) decisions: Decisions,
     /// The backup of each worker's disk, if one was taken, indexed by slot.
     pub(crate) backups: Vec<Option<Backup>>,
     /// The number of comparisons and scrubs that have found a partition's replicas equal in the current round of the
@@ -263,7 +263,7 @@ impl World {
             runtime,
             names,
             first: Arc::new(first),
-            ledger: Ledger::default(),
+            decisions: Decisions::default(),
             found_equal: 0,
             backups: vec![None; plan.workers + plan.spares],
             frontends,
@@ -618,7 +618,7 @@ impl World {
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        let newest = self.ledger.newest().map_or(0, |ring| ring.epoch.0);
+        let newest = self.decisions.newest().map_or(0, |ring| ring.epoch.0);
         let is_idle = |f: &Frontend| f.is_idle() && f.number() == newest && self.uses_all(f);
         self.record.unanswered() == 0
             && (self.now > self.steady_at || !self.plan.planned)

@@ -38,7 +38,7 @@ pub(crate) struct Increments {
 }
 
 /// The clients record their observations here, and find their orders here.
-struct Ledger {
+struct Observations {
     whole: Seen,
     interval: Seen,
     interval_begun: Instant,
@@ -51,12 +51,12 @@ struct Ledger {
 struct Shared {
     plan: Plan,
     begun: Instant,
-    ledger: Mutex<Ledger>,
+    observations: Mutex<Observations>,
 }
 
 impl Shared {
-    fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+    fn observations(&self) -> MutexGuard<'_, Observations> {
+        self.observations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -69,7 +69,7 @@ pub(crate) struct Steady {
 impl Steady {
     pub(crate) fn start(plan: Plan) -> Self {
         let begun = Instant::now();
-        let ledger = Mutex::new(Ledger {
+        let observations = Mutex::new(Observations {
             whole: Seen::new(),
             interval: Seen::new(),
             interval_begun: begun,
@@ -77,28 +77,28 @@ impl Steady {
             spreads: 0,
             is_over: false,
         });
-        let shared = Arc::new(Shared { plan, begun, ledger });
+        let shared = Arc::new(Shared { plan, begun, observations });
         Self { clients: (0..CLIENTS).map(|client| run(shared.clone(), client)).collect(), shared }
     }
 
     /// Returns what the clients have seen since the previous call, or since their start.
     pub(crate) fn take_interval(&self) -> Sample {
-        let mut ledger = self.shared.ledger();
-        let begun = std::mem::replace(&mut ledger.interval_begun, Instant::now());
-        sample(&std::mem::replace(&mut ledger.interval, Seen::new()), begun)
+        let mut observations = self.shared.observations();
+        let begun = std::mem::replace(&mut observations.interval_begun, Instant::now());
+        sample(&std::mem::replace(&mut observations.interval, Seen::new()), begun)
     }
 
     /// Spreads the clients over all frontends again, after one of those has come back.
     pub(crate) fn spread(&self) {
-        self.shared.ledger().spreads += 1;
+        self.shared.observations().spreads += 1;
     }
 
     /// Waits for the commands in flight, and returns what the clients have seen since their start.
     pub(crate) async fn finish(self) -> (Sample, Increments) {
-        self.shared.ledger().is_over = true;
+        self.shared.observations().is_over = true;
         self.clients.join_all().await;
-        let ledger = self.shared.ledger();
-        (sample(&ledger.whole, self.shared.begun), ledger.increments)
+        let observations = self.shared.observations();
+        (sample(&observations.whole, self.shared.begun), observations.increments)
     }
 }
 
@@ -117,11 +117,11 @@ async fn run(shared: Arc<Shared>, client: usize) {
         let due = shared.begun + Duration::from_secs_f64((turn * CLIENTS + client) as f64 / rate);
         tokio::time::sleep_until(due).await;
         {
-            let ledger = shared.ledger();
-            if ledger.is_over {
+            let observations = shared.observations();
+            if observations.is_over {
                 return;
             }
-            if std::mem::replace(&mut spreads, ledger.spreads) != ledger.spreads {
+            if std::mem::replace(&mut spreads, observations.spreads) != observations.spreads {
                 connection = None;
             }
         }
@@ -130,7 +130,7 @@ async fn run(shared: Arc<Shared>, client: usize) {
             Ok(Value::Nil) if request == Request::Get => Some("a key was absent".to_owned()),
             reply => reply.err(),
         };
-        let Ledger { whole, interval, increments, .. } = &mut *shared.ledger();
+        let Observations { whole, interval, increments, .. } = &mut *shared.observations();
         for seen in [whole, interval] {
             seen.took(due.elapsed());
             if let Some(words) = &failure {

@@ -1,5 +1,5 @@
 //! The *drills*: the stories in which sites change roles, or in which a source is restored, emptied or replaced. The
-//! [`Ledger`] is written and read throughout, and faults begin around each of the operator's steps.
+//! [`Bookkeeper`] writes and reads throughout, and faults begin around each of the operator's steps.
 
 mod remedies;
 
@@ -9,10 +9,10 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout_at};
 
+use super::bookkeeper::Bookkeeper;
 use super::comparison::await_equality;
 use super::faults::STRAY_IMPORTERS_MAX;
 use super::importer::Importer;
-use super::ledger::Ledger;
 use super::plan::Story;
 use super::site::{BUSY_LISTS, Site};
 use super::{Sites, deadline};
@@ -42,7 +42,7 @@ impl From<String> for Failure {
 }
 
 pub(crate) async fn perform(sites: Arc<Sites>) {
-    let drill = Drill { ledger: Ledger::open(&sites.run, &sites.all), sites };
+    let drill = Drill { bookkeeper: Bookkeeper::open(&sites.run, &sites.all), sites };
     if let Err(Failure(violation, why)) = drill.perform().await {
         drill.sites.run.report(violation, why);
     }
@@ -50,7 +50,7 @@ pub(crate) async fn perform(sites: Arc<Sites>) {
 
 struct Drill {
     sites: Arc<Sites>,
-    ledger: Arc<Ledger>,
+    bookkeeper: Arc<Bookkeeper>,
 }
 
 impl Drill {
@@ -70,11 +70,11 @@ impl Drill {
             Story::FullSite => vec![self.full_site(first, second).await?],
             Story::LowLimits => vec![self.low_limits(first, second).await?],
         };
-        self.ledger.close();
+        self.bookkeeper.close();
         note!("the faults have ended");
         for importer in &importers {
             await_equality(&self.sites, importer).await?;
-            self.retry_step(|| self.ledger.check_complete(&importer.target)).await?;
+            self.retry_step(|| self.bookkeeper.check_complete(&importer.target)).await?;
         }
         Ok(())
     }
@@ -97,13 +97,13 @@ impl Drill {
         second: &Arc<Site>,
     ) -> Result<Importer, Failure> {
         let importer = self.follow_busy_source(first, second).await?;
-        self.ledger.write_at(&[first, second]);
+        self.bookkeeper.write_at(&[first, second]);
         if chance(0.4) {
             if chance(0.7) {
                 self.retry_step(|| first.demote(false)).await?;
                 self.retry_step(|| first.promote(true)).await?;
                 // The site believes in the demotion until it hears otherwise.
-                self.retry_step(|| self.ledger.write(first)).await?;
+                self.retry_step(|| self.bookkeeper.write(first)).await?;
                 self.catch_up(&importer).await?;
             }
             self.expect_no_promotion(second, first).await?;
@@ -125,8 +125,8 @@ impl Drill {
             drop(importer);
             self.retry_step(|| second.promote(true)).await?;
         }
-        self.ledger.write_at(&[first, second]);
-        self.retry_step(|| self.ledger.write(first)).await?;
+        self.bookkeeper.write_at(&[first, second]);
+        self.retry_step(|| self.bookkeeper.write(first)).await?;
         // A `tercet demote` that loses its follower just after this command leaves the same state.
         first.retry_step("FOLLOW DEMOTE PLANNED").await?;
         self.expect_refusal(second, first).await?;
@@ -144,7 +144,7 @@ impl Drill {
         rivals: [&Arc<Site>; 2],
     ) -> Result<Vec<Importer>, Failure> {
         let importers = tokio::try_join!(self.follow(source, rivals[0]), self.follow(source, rivals[1]))?;
-        self.ledger.write_at(&[source, rivals[0], rivals[1]]);
+        self.bookkeeper.write_at(&[source, rivals[0], rivals[1]]);
         self.start_faults();
         self.retry_step(|| source.demote(false)).await?;
         tokio::try_join!(self.catch_up(&importers.0), self.catch_up(&importers.1))?;
@@ -173,10 +173,10 @@ impl Drill {
         let snapshots = early.unwrap_or_else(take_snapshots);
         self.start_faults();
         sleep(millis(10.0, 3_000.0)).await;
-        self.retry_step(|| self.ledger.write(source)).await?;
+        self.retry_step(|| self.bookkeeper.write(source)).await?;
         self.catch_up(&importer).await?;
         let importer = chance(0.5).then_some(importer);
-        self.ledger.release(source);
+        self.bookkeeper.release(source);
         source.replace_disks(|worker, disk| disk.memory.restore(&snapshots[worker])).await;
         self.resume_after_loss(source).await?;
         // Meanwhile the source may use the positions again that the site has, and pass them.
@@ -199,12 +199,12 @@ impl Drill {
             true => (first, second, Some(importer)),
             false => self.switch(importer).await.map(|()| (second, first, None))?,
         };
-        self.ledger.release(source);
+        self.bookkeeper.release(source);
         source.replace_disks(|_, disk| disk.memory.wipe()).await;
         self.resume_after_loss(source).await?;
         self.expect_refusal(source, site).await?;
         drop(importer);
-        self.ledger.write_at(&[source]);
+        self.bookkeeper.write_at(&[source]);
         self.overwrite(source, site).await
     }
 
@@ -270,14 +270,15 @@ impl Drill {
         self.follow(source, site).await
     }
 
-    /// Waits until the importer's target follows its source, and has every ledger entry that the source has at the time
+    /// Waits until the importer's target follows its source, and has every journal entry that the source has at the time
     /// of the call. Fails if the importer is refused.
     async fn catch_up(&self, importer: &Importer) -> Result<(), Failure> {
         let Importer { source, target, .. } = importer;
         let catch_up = async {
-            let goal = self.retry_step(|| self.ledger.read(source)).await?;
+            let goal = self.retry_step(|| self.bookkeeper.read(source)).await?;
             let has_goal = || async {
-                let is_there = importer.has_followed() && self.ledger.read(target).await?.starts_with(&goal);
+                let is_there =
+                    importer.has_followed() && self.bookkeeper.read(target).await?.starts_with(&goal);
                 is_there.then_some(()).ok_or_else(|| format!("{target} does not catch up with {source}"))
             };
             self.retry_step(has_goal).await.map_err(|why| importer.explain(why))
@@ -289,32 +290,32 @@ impl Drill {
     }
 
     /// Makes a planned switch: demotes the importer's source, promotes its target, and checks that the target has every
-    /// acknowledged entry of the ledger.
+    /// acknowledged entry of the journal.
     async fn switch(&self, importer: Importer) -> Result<(), Failure> {
-        self.ledger.write_at(&[&importer.source, &importer.target]);
+        self.bookkeeper.write_at(&[&importer.source, &importer.target]);
         self.start_faults();
         sleep(millis(1.0, 500.0)).await;
         self.retry_step(|| importer.source.demote(false)).await.map_err(|why| importer.explain(why))?;
         self.retry_step(|| importer.target.promote(false)).await.map_err(|why| importer.explain(why))?;
-        Ok(self.retry_step(|| self.ledger.check_complete(&importer.target)).await?)
+        Ok(self.retry_step(|| self.bookkeeper.check_complete(&importer.target)).await?)
     }
 
-    /// Waits until a site serves again after its disks were replaced, and tells the ledger that the entries which the
+    /// Waits until a site serves again after its disks were replaced, and tells the bookkeeper that the entries which the
     /// site had acknowledged may be lost.
     async fn resume_after_loss(&self, site: &Site) -> Result<(), Failure> {
         site.retry_step("EXISTS any").await?;
-        self.ledger.write_off(site);
-        self.ledger.hold(site);
+        self.bookkeeper.write_off(site);
+        self.bookkeeper.hold(site);
         Ok(())
     }
 
-    /// Starts an importer from `source` to `site`, and checks that it is refused and that the site keeps its ledger
+    /// Starts an importer from `source` to `site`, and checks that it is refused and that the site keeps its journal
     /// entries.
     async fn expect_refusal(&self, source: &Arc<Site>, site: &Arc<Site>) -> Result<(), Failure> {
         self.start_faults();
         let importer = Importer::start(&self.sites, source, site);
         match timeout_at(deadline(&self.sites.run), importer.is_accepted()).await {
-            Ok(false) => Ok(self.retry_step(|| self.ledger.read(site)).await.map(drop)?),
+            Ok(false) => Ok(self.retry_step(|| self.bookkeeper.read(site)).await.map(drop)?),
             Ok(true) => {
                 Err(Failure(Violation::GivenUp, format!("{site} follows {source}, which lacks its writes")))
             }
@@ -332,16 +333,16 @@ impl Drill {
 
     /// Makes the site give up its data for that of the source, which takes `tercet demote --force` and a copy.
     async fn overwrite(&self, source: &Arc<Site>, site: &Arc<Site>) -> Result<Importer, Failure> {
-        self.ledger.write_at(&[source, site]);
-        self.ledger.release(site);
+        self.bookkeeper.write_at(&[source, site]);
+        self.bookkeeper.release(site);
         // If a stray importer began the copy between two attempts, the second attempt would call for another one.
         let no_strays = self.sites.strays.acquire_many(STRAY_IMPORTERS_MAX as u32).await;
         site.allow_copies(1);
         self.retry_step(|| site.demote(true)).await?;
         drop(no_strays);
         let importer = self.follow(source, site).await?;
-        self.ledger.write_off(site);
-        self.ledger.hold(site);
+        self.bookkeeper.write_off(site);
+        self.bookkeeper.hold(site);
         Ok(importer)
     }
 }

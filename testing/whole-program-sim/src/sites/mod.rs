@@ -1,13 +1,13 @@
 //! Further sites: whole clusters that follow the first one through the importer that ships, and the operator who
 //! demotes and promotes them. All checks look at them through their sockets.
 
+mod bookkeeper;
 pub(crate) mod bulk;
 mod comparison;
 pub(crate) mod drills;
 mod faults;
 pub(crate) mod following;
 pub(crate) mod importer;
-mod ledger;
 pub(crate) mod plan;
 mod site;
 

@@ -67,7 +67,7 @@ impl Drill {
         heir: &Arc<Site>,
     ) -> Result<Vec<Importer>, Failure> {
         let (to_other, to_heir) = tokio::try_join!(self.follow(source, other), self.follow(source, heir))?;
-        self.ledger.write_at(&[source, other, heir]);
+        self.bookkeeper.write_at(&[source, other, heir]);
         let no_strays = self.sites.strays.acquire_many(STRAY_IMPORTERS_MAX as u32).await;
         drop(to_heir);
         let is_missed = || async {
@@ -120,16 +120,16 @@ impl Drill {
             source.retry_step(&bulk.write(unit)).await?;
         }
         source.retry_step(&bulk.delete(0..deleted)).await?;
-        self.retry_step(|| self.ledger.write(source)).await?;
+        self.retry_step(|| self.bookkeeper.write(source)).await?;
         tokio::select! {
             biased;
             caught_up = self.catch_up(&importer) => return caught_up.map(|()| importer),
             () = importer.advises("send FOLLOW DISCARD") => {}
         }
-        self.ledger.release(site);
+        self.bookkeeper.release(site);
         site.retry_step("FOLLOW DISCARD").await?;
         self.catch_up(&importer).await?;
-        self.ledger.hold(site);
+        self.bookkeeper.hold(site);
         Ok(importer)
     }
 
@@ -150,7 +150,7 @@ impl Drill {
         self.retry_step(|| source.transact(FAR_DATABASE, &far)).await?;
         source.retry_step(&format!("SET large {}", "x".repeat(600_000))).await?;
         source.retry_step(&format!("SADD many{members}")).await?;
-        self.retry_step(|| self.ledger.write(source)).await?;
+        self.retry_step(|| self.bookkeeper.write(source)).await?;
         let importer = self.follow_as_advised(source, site, &mut limits).await?;
         let read = ["GET far".to_owned()];
         if self.retry_step(|| site.transact(FAR_DATABASE, &read)).await? != [[1]] {

@@ -16,7 +16,7 @@ use crate::os::random::{chance, millis, pick, within};
 use crate::run::{Run, Violation};
 
 const SUMS: usize = 6;
-/// The size in bytes of the session value that the ledger's transactions renew. A value of this size is not replicated
+/// The size in bytes of the session value that the bookkeeper's transactions renew. A value of this size is not replicated
 /// again when only its expiry changes.
 const SESSION_BYTES: usize = 200;
 
@@ -34,9 +34,9 @@ struct Receipt {
 
 /// The client of the drills, with its record of which transactions were acknowledged and which entries each site has
 /// shown.
-pub(super) struct Ledger {
+pub(super) struct Bookkeeper {
     run: Arc<Run>,
-    /// The acknowledged transactions, keyed by their entry in the ledger.
+    /// The acknowledged transactions, keyed by their entry in the journal.
     receipts: Mutex<BTreeMap<i64, Receipt>>,
     /// The entry number below which a site's acknowledged entries may be lost without a violation, by site.
     written_off: Mutex<BTreeMap<usize, i64>>,
@@ -48,8 +48,8 @@ pub(super) struct Ledger {
     closed: CancellationToken,
 }
 
-impl Ledger {
-    /// Creates the ledger, and starts the tasks that write entries at the first site and read the journals of all
+impl Bookkeeper {
+    /// Creates the bookkeeper, and starts the tasks that write entries at the first site and read the journals of all
     /// sites.
     pub(super) fn open(run: &Arc<Run>, sites: &[Arc<Site>]) -> Arc<Self> {
         let (receipts, written_off, held, closed) = Default::default();
@@ -69,7 +69,7 @@ impl Ledger {
         this
     }
 
-    /// Ends the ledger's background writes and its periodic reads.
+    /// Ends the bookkeeper's background writes and its periodic reads.
     pub(super) fn close(&self) {
         self.closed.cancel();
     }
@@ -78,12 +78,12 @@ impl Ledger {
         *self.writable.lock() = sites.iter().copied().cloned().collect();
     }
 
-    /// Requires the site to keep every ledger entry that it shows after this call.
+    /// Requires the site to keep every journal entry that it shows after this call.
     pub(super) fn hold(&self, site: &Site) {
         self.held.lock().insert(site.number(), Arc::default());
     }
 
-    /// Allows the site to give up its ledger entries, until [`Self::hold`] is called.
+    /// Allows the site to give up its journal entries, until [`Self::hold`] is called.
     pub(super) fn release(&self, site: &Site) {
         self.held.lock().remove(&site.number());
     }
@@ -94,7 +94,7 @@ impl Ledger {
     }
 
     /// Sleeps for `time` plus a share of the time since `began`, so that long faults stay cheap to simulate. Returns
-    /// false once the ledger is closed.
+    /// false once the bookkeeper is closed.
     async fn pause(&self, time: Duration, began: Duration) -> bool {
         self.closed.run_until_cancelled(sleep(time + (clock::now() - began) / 50)).await.is_some()
     }
