@@ -15,6 +15,7 @@ use nix::sys::resource::{Resource, getrlimit};
 use tercet_config::Config;
 use tercet_frontend::{ClientListeners, Terms};
 use tercet_os::net::{TcpListener, TcpStream};
+use tercet_os::owner;
 use tercet_resp::connection::GIVEN_UP;
 use tercet_resp::socket::{Socket, read_ahead_budget};
 use tercet_session::abandonment::{AcceptQueue, Pauses, StaleInput};
@@ -169,7 +170,7 @@ impl Shared {
         let lacks_tls = self.must_keep_plain_out(&view) && start[0] != HANDSHAKE_RECORD;
         let is_for_standby = is_about_process(&start) || view.lacks_database && is_get(&start, "/readyz");
         if let Some((target, id)) = target(protocol).filter(|_| !is_for_standby && !lacks_tls)
-            && let Ok(Ok(holder)) = timeout(TIMEOUT, TcpStream::connect(&target.to_string())).await
+            && let Ok(Ok(holder)) = timeout(TIMEOUT, owner::connect_for(&client, target)).await
         {
             return self.forward(self.pipe(client, holder, protocol, stale)?, id).await;
         }

@@ -13,7 +13,7 @@ use crate::support::{Cluster, eventually, in_time, turn};
 
 pub(crate) const OTHER_USER: u32 = 54_321;
 
-fn cannot_act_as_another_user() -> bool {
+pub(crate) fn cannot_act_as_another_user() -> bool {
     let is_possible = cfg!(target_os = "linux") && Uid::effective().is_root();
     if !is_possible {
         report_skip("acting as another user needs root on Linux");
@@ -48,7 +48,10 @@ async fn read(resp: Option<SocketAddr>, rest: SocketAddr, socket: Option<&Path>)
 }
 
 /// Asserts that the other user is refused at all these places until `own` has set a password, but gets health checks.
-async fn assert_protected(mut own: Client, places: &[(Option<SocketAddr>, SocketAddr, Option<&Path>)]) {
+pub(crate) async fn assert_protected(
+    mut own: Client,
+    places: &[(Option<SocketAddr>, SocketAddr, Option<&Path>)],
+) {
     assert_eq!(own.command("SET k hidden").await, Reply::ok());
     for &(resp, rest, socket) in places {
         for answer in read(resp, rest, socket).await {
@@ -69,7 +72,7 @@ async fn assert_protected(mut own: Client, places: &[(Option<SocketAddr>, Socket
     }
 }
 
-fn open_directory() -> tempfile::TempDir {
+pub(crate) fn open_directory() -> tempfile::TempDir {
     let dir = tempfile::tempdir().expect("a directory");
     std::fs::set_permissions(&dir, PermissionsExt::from_mode(0o755)).expect("it is ours");
     dir

@@ -2,6 +2,7 @@
 
 mod cleaners;
 mod copies;
+mod other_users;
 mod standby;
 
 use std::net::SocketAddr;
