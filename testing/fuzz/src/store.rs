@@ -8,7 +8,7 @@ use tercet_coordinator::memory::MemoryEngine;
 use tercet_harness::resp::Decoder;
 use tercet_runner::Failure;
 use tercet_session::Version;
-use tercet_session::command::Handler;
+use tercet_session::command::table::Run;
 use tercet_session::command::table::{Entry, TABLE};
 use tercet_session::encode::encode;
 use tokio::runtime::Runtime;
@@ -54,11 +54,11 @@ impl Store {
         let args = Args::new(entry.spec.name, Database::ZERO, words[entry.words..].to_vec(), UnixMillis::now)
             .within(tercet_runner::limits(&self.coordinator));
         let started = match entry.spec.run {
-            Some(Handler::Call(parse)) => {
+            Some(Run::Call(parse)) => {
                 parse(args).and_then(|call| tercet_runner::start(&self.coordinator, call))
             }
-            Some(Handler::Data(handler)) => handler(&self.coordinator, args),
-            Some(Handler::Listing(handler)) => handler(&self.coordinator, Default::default(), args),
+            Some(Run::Data(handler)) => handler(&self.coordinator, args),
+            Some(Run::Listing(handler)) => handler(&self.coordinator, Default::default(), args),
             _ => panic!("{} is no data command", entry.name),
         };
         let outcome = started.map_err(Failure::from).and_then(|pending| self.runtime.block_on(pending));

@@ -12,10 +12,10 @@ use tercet_coordinator::{Loading, OpError};
 use tercet_messaging::channels::Kind;
 use tercet_messaging::inbox::{ReadRights, Viewer};
 use tercet_runner::Failure;
+use tercet_table::Entry;
 
 use super::clients::Client;
 use super::command::connection::describe_client;
-use super::command::table::Entry;
 use super::freshness::{Cached, Confirmation, Demand, uses_functions};
 use super::gateway::Gateway;
 use super::routing::commands_of;

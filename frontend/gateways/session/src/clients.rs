@@ -17,10 +17,10 @@ use tercet_hub::Hub;
 use tercet_hub::ledger::{Holding, Kind, Ledger};
 use tercet_messaging::inbox::Inbox;
 use tercet_runner::Failure;
+use tercet_table::Entry;
 use tokio::sync::{Notify, oneshot};
 
 use crate::acl::DEFAULT_USER;
-use crate::command::table::Entry;
 
 /// The TCP keepalive time of clients' connections, which is the default of Redis's `tcp-keepalive`.
 pub const KEEPALIVE: Duration = Duration::from_secs(300);

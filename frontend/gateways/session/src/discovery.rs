@@ -7,9 +7,9 @@
 use bytes::Bytes;
 use tercet_commands::Property;
 use tercet_messaging::channels::{Kind, is_sentinel_event};
+use tercet_table::Entry;
 
 use crate::clients::{Client, Port};
-use crate::command::table::Entry;
 use crate::gateway::Gateway;
 
 /// The most patterns that a client without a login may subscribe to. `PATTERN_BYTES_MAX` limits the length of each.

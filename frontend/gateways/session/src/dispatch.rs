@@ -24,14 +24,15 @@ use tercet_hub::ledger::{Holding, Kind};
 use tercet_proto::trace;
 use tercet_runner::{Failure, Pending, SizeLimits};
 use tercet_scheduler::Scheduler;
+use tercet_table::{Entry, Overlap, Run};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::stages::{Admitted, Attempt, Stop};
 pub use self::stall::Stall;
 use super::access::guard;
 use super::blocked::Blocked;
-use super::command::table::{Entry, Overlap};
-use super::command::{Handler, SessionContext};
+use super::command::SessionContext;
+use super::command::table::session_handler;
 use super::failover::HOLD;
 use super::freshness::Confirmation;
 use super::gateway::{Gateway, unix_seconds};
@@ -403,7 +404,7 @@ impl Dispatcher {
         }
         monitor::show(&self.gateway, &self.session, entry, &words);
 
-        let kept = if let Some(redacted) = monitor::redacted(entry, &words) {
+        let kept = if let Some(redacted) = tercet_table::redacted(entry, &words) {
             Words::of_redacted(&redacted, &words)
         } else if let Some(queue) = self.session.queue_of(entry) {
             Words::of_transaction(queue)
@@ -439,7 +440,7 @@ impl Dispatcher {
         let _entered = traced.as_ref().map(trace::Command::enter);
         let mut restart = None;
         let mut answer = match entry.spec.run {
-            Some(Handler::Call(parse)) => parse(args).and_then(|mut call| {
+            Some(Run::Call(parse)) => parse(args).and_then(|mut call| {
                 keys = call.keys.len();
                 call.is_slow |= weight > INLINE_BYTES_MAX;
                 if let Some(wait) = call.wait.take() {
@@ -456,16 +457,17 @@ impl Dispatcher {
                     false => self.session.sequence.start(coordinator, call),
                 }
             }),
-            Some(Handler::Data(run)) => run(coordinator, args),
-            Some(Handler::Listing(run)) => {
-                run(coordinator, self.session.viewer().within(args.database()), args)
-            }
-            Some(Handler::Session(run)) => {
+            Some(Run::Data(run)) => run(coordinator, args),
+            Some(Run::Listing(run)) => run(coordinator, self.session.viewer().within(args.database()), args),
+            Some(Run::Session) => {
                 if entry.is(Property::WaitsForReplicas) {
                     disposition = Disposition::Waited;
                 }
                 let (gateway, session) = (&self.gateway, &mut self.session);
-                run(&mut SessionContext { gateway, session, may_wait: true, coordinator }, args)
+                session_handler(entry)(
+                    &mut SessionContext { gateway, session, may_wait: true, coordinator },
+                    args,
+                )
             }
             None => Err(wrong_arity(entry.name)),
         };
@@ -695,7 +697,7 @@ fn block(
     let blocked = session.blocked.insert(Blocked::begin(&mut wait, session.interrupted.take(), now));
     let (account, client) = (session.account.clone(), session.client.clone());
     let id = session.sequence.id.take().filter(|id| id.key().is_some());
-    let (Some(hold), Some(Handler::Call(parse))) = (hold, entry.spec.run) else {
+    let (Some(hold), Some(Run::Call(parse))) = (hold, entry.spec.run) else {
         let call = guard(account, entry, words, call);
         return (tercet_runner::blocking::start(coordinator, call, id, wait, client.unblocked()), None);
     };

@@ -16,13 +16,13 @@ use tercet_coordinator::receipts::CommandId;
 use tercet_coordinator::shards::ShardGuard;
 use tercet_messaging::inbox::Push;
 use tercet_runner::Failure;
+use tercet_table::Entry;
 use tokio::time::Sleep;
 
 use super::Session;
 use super::acl::Account;
 use super::blocked::Interrupted;
 use super::clients::{Peer, Registration, Unblock};
-use super::command::table::Entry;
 use super::dispatch::{Command, Dispatcher, Permit};
 use super::encode::reply_bytes;
 use super::gateway::Gateway;

@@ -13,10 +13,10 @@ use tercet_common::{Ballot, Database};
 use tercet_coordinator::{Loading, OpError};
 use tercet_core::transactions::names;
 use tercet_runner::{Failure, Pending, atomic};
+use tercet_table::Entry;
 
 use super::access::disconnect_revoked;
 use super::acl::DIAGNOSTIC_WAIT;
-use super::command::table::Entry;
 use super::gateway::Gateway;
 use crate::document::Document;
 

@@ -15,9 +15,9 @@ use tercet_followers::{Site, Source};
 use tercet_hub::Hub;
 use tercet_indexes::Indexes;
 use tercet_monitoring::symptom::Symptom;
+use tercet_table::CommandTable;
 
 use super::clients::{Clients, Peer};
-use super::command::table::CommandTable;
 use super::dispatch::Stall;
 use super::failover::Failover;
 use super::freshness::Freshness;

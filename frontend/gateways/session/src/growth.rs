@@ -8,10 +8,9 @@ use tercet_commands::{CommandError, Flag};
 use tercet_common::{Database, Key};
 use tercet_maxmemory::size_limit::Verdict;
 use tercet_scripts::Flags;
+use tercet_table::{Entry, keys_of};
 
 use super::Session;
-use super::command::server::commands::keys_of;
-use super::command::table::Entry;
 use super::gateway::Gateway;
 use super::routing::commands_of;
 

@@ -13,8 +13,8 @@ use tercet_core::transactions::names;
 use tercet_messaging::inbox::Viewer;
 use tercet_runner::KEYS_MAX;
 use tercet_runner::program::{Halt, Scope};
+use tercet_table::Run;
 
-use super::command::Handler;
 use super::command::generic::{flush, swapdb};
 use super::gateway::Gateway;
 
@@ -138,8 +138,8 @@ impl Keyspace<'_> {
         let handler = self.gateway.table.find(name.as_bytes()).and_then(|entry| entry.spec.run);
         Ok(self.scope.wait(async {
             let started = match handler {
-                Some(Handler::Data(start)) => start(self.coordinator, args),
-                Some(Handler::Listing(start)) => start(self.coordinator, self.viewer.clone(), args),
+                Some(Run::Data(start)) => start(self.coordinator, args),
+                Some(Run::Listing(start)) => start(self.coordinator, self.viewer.clone(), args),
                 _ => Err(CommandError::fatal(format!("ERR '{name}' cannot run in a transaction"))),
             };
             match started {

@@ -12,8 +12,7 @@ use tercet_coordinator::OpError;
 use tercet_coordinator::shards::{Destination, ShardMap};
 use tercet_hub::ledger::{Holding, Kind, Ledger};
 use tercet_runner::watch::Watched;
-
-use super::command::table::Entry;
+use tercet_table::Entry;
 
 /// A command that waits for EXEC.
 pub struct Queued {

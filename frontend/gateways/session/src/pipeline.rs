@@ -19,9 +19,9 @@ use futures_util::FutureExt;
 use tercet_admission::Turn;
 use tercet_commands::{Flag, Property, Reply};
 use tercet_runner::{Failure, Meter, Pending};
+use tercet_table::{Entry, Overlap};
 
 use super::Session;
-use super::command::table::{Entry, Overlap};
 use super::slowlog::Words;
 
 /// The limit, in bytes, on the arguments of one connection's commands in flight. A command that is

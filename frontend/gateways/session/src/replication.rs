@@ -11,9 +11,9 @@ use tercet_coordinator::databases::role::Role;
 use tercet_coordinator::replication::ReplicationStatus;
 use tercet_followers::Shipper;
 use tercet_runner::Failure;
+use tercet_table::Entry;
 
 use crate::Session;
-use crate::command::table::Entry;
 use crate::gateway::Gateway;
 use crate::routing::commands_of;
 

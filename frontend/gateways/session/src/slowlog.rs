@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tercet_common::UnixMillis;
 use tercet_messaging::inbox::Viewer;
+use tercet_table::{redacted, shown_to};
 
-use super::monitor::{redacted, shown_to};
 use super::multi::{Queue, Queued};
 
 /// The maximum number of words that a slow log entry keeps. [`ARG_BYTES_MAX`] limits the length of

@@ -11,13 +11,12 @@ use tercet_hub::Caller;
 use tercet_messaging::inbox::Push;
 use tercet_messaging::tracking::Mode;
 use tercet_runner::Sequence;
+use tercet_table::{Entry, keys_of};
 use tokio::sync::mpsc;
 
 use super::access::Provisional;
 use super::blocked::{Blocked, Interrupted};
 use super::clients::{Client, Labels};
-use super::command::server::commands::keys_of;
-use super::command::table::Entry;
 use super::gateway::Gateway;
 use super::multi::{Queue, Queued, Watching};
 use super::routing::client_hints::ClientHints;

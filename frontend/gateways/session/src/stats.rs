@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tercet_commands::{Flag, Property, Reply};
 use tercet_monitoring::metrics;
+use tercet_table::{CommandTable, Entry};
 
-use super::command::table::{CommandTable, Entry};
 use super::latency::Histogram;
 use super::replies::Replies;
 

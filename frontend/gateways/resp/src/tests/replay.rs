@@ -6,7 +6,7 @@ use rand::{RngExt, SeedableRng};
 use tercet_commands::{Args, Change, Entry, Limits, Random, Slot, View};
 use tercet_common::value::Open;
 use tercet_common::{Database, Key, UnixMillis};
-use tercet_session::command::Handler;
+use tercet_session::command::table::Run;
 use tercet_session::command::table::TABLE;
 
 /// The templates of random commands, with one string for each kind of collection and `;` between commands.
@@ -32,7 +32,7 @@ fn run(before: Option<&Open>, command: &str) -> Option<Open> {
     let mut slots = [Slot::whole(Key::new(Database::ZERO, "k").unwrap(), entry)];
     let words: Vec<Bytes> = command.split_whitespace().map(|word| word.to_owned().into()).collect();
     let entry = TABLE.resolve(&words).unwrap();
-    let Some(Handler::Call(parse)) = entry.spec.run else { panic!("{command}") };
+    let Some(Run::Call(parse)) = entry.spec.run else { panic!("{command}") };
     let mut call =
         parse(Args::new(entry.name, Database::ZERO, words[entry.words..].to_vec(), UnixMillis::now)).unwrap();
     call.run(&mut View::new(&mut slots, UnixMillis(1), &mut Random::new(0), Limits::default())).ok()?;

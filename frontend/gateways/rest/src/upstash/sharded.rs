@@ -15,7 +15,7 @@ use tercet_coordinator::receipts::decode_reply;
 use tercet_session::command::generic::scan;
 use tercet_session::command::search;
 use tercet_session::command::table::Entry;
-use tercet_session::routing::{slot_of, slot_of_all};
+use tercet_table::{slot_of, slot_of_all};
 
 use super::answer::Format;
 use super::subrequest::{Command, Commands, Replies};

@@ -14,8 +14,8 @@ use tercet_runner::atomic::{self, Keys};
 use tercet_runner::draft::Draft;
 use tercet_runner::program::{Program, Scope};
 use tercet_runner::rows;
-use tercet_session::command::Handler;
 use tercet_session::dispatch::Permit;
+use tercet_table::Run;
 
 use super::done::Done;
 use super::heads::Version;
@@ -199,8 +199,7 @@ impl Operation {
 }
 
 fn call(app: &App, command: &'static str, key: &Key, mut arguments: Words) -> Result<Call, CommandError> {
-    let Some(Handler::Call(parse)) =
-        app.gateway.table.find(command.as_bytes()).and_then(|entry| entry.spec.run)
+    let Some(Run::Call(parse)) = app.gateway.table.find(command.as_bytes()).and_then(|entry| entry.spec.run)
     else {
         unreachable!("`{command}` is a function of its keys");
     };

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use tercet_commands::{Category, Property};
+use tercet_table::Entry;
 
 use super::missing::is_missing;
 use super::{RuleError, is_word};
-use crate::command::table::{Entry, TABLE};
+use crate::command::table::TABLE;
 
 /// Whether Redis has subcommands for this command, so that a rule cannot name any other first argument. DEBUG and
 /// the commands of modules, such as JSON.DEBUG, have them only in Tercet.

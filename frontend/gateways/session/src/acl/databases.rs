@@ -7,9 +7,9 @@ use smallvec::SmallVec;
 use tercet_commands::DatabaseOperation::{FlushAll, Swap};
 use tercet_commands::{Property, parse_i64};
 use tercet_common::Database;
+use tercet_table::Entry;
 
 use super::{Denial, RuleError};
-use crate::command::table::Entry;
 
 /// The databases that a selector allows.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,9 +8,9 @@ use parking_lot::Mutex;
 use tercet_commands::Reply;
 use tercet_common::UnixMillis;
 use tercet_messaging::inbox::Viewer;
+use tercet_table::REDACTED;
 
 use super::Denial;
-use crate::monitor::REDACTED;
 
 const LEN_DEFAULT: usize = 128;
 /// How many of the latest log entries are searched for one equal to a new event. If there is one

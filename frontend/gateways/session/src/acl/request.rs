@@ -3,10 +3,9 @@
 use bytes::Bytes;
 use tercet_commands::{CommandError, KeyFlags, Property, quoted};
 use tercet_common::Database;
+use tercet_table::{Entry, keys_of};
 
 use super::databases::Needed;
-use crate::command::server::commands::keys_of;
-use crate::command::table::Entry;
 
 /// The access, needed or granted, to the value of a key. To learn only that it exists, its type or
 /// its length takes either right.

@@ -14,13 +14,13 @@ use tercet_coordinator::pools::Pool;
 use tercet_coordinator::{Busy, Coordinator, Loading, OpError};
 use tercet_core::transactions::names;
 use tercet_runner::Failure;
+use tercet_table::Entry;
 
 use super::excerpt::{Names, Sections};
 use super::format::{self, Directory, Stored};
 use super::log::Log;
 use super::user::hash;
 use super::{DEFAULT_USER, Denial, PasswordSetting, Request, SettingDates, User};
-use crate::command::table::Entry;
 use crate::document::Document;
 use crate::kept::KeptSettings;
 

@@ -27,21 +27,14 @@ use std::sync::Arc;
 
 use tercet_commands::{Args, CommandError, Parse};
 use tercet_coordinator::Coordinator;
-use tercet_messaging::inbox::Viewer;
 use tercet_runner::Pending;
+use tercet_table::{DataHandler, ListingHandler};
 
 use super::Session;
 use super::gateway::Gateway;
 
 /// A row of the command table: the description of a command, with its [`Handler`].
 pub type Spec = tercet_commands::Spec<Handler>;
-
-/// The function that runs a data command which needs the coordinator itself. It parses the arguments,
-/// submits the work, and returns the reply or a future of it.
-///
-/// It must have submitted its first coordinator operation when it returns (not only when the future
-/// is polled), so that pipelined commands on one key keep their order.
-pub type DataHandler = fn(&Coordinator, Args) -> Result<Pending, CommandError>;
 
 /// The handler that runs a command.
 #[derive(Debug, Clone, Copy)]
@@ -52,7 +45,7 @@ pub enum Handler {
     /// its keys.
     Data(DataHandler),
     /// A handler like [`Self::Data`] for a command that lists names of keys. It shows only those that the viewer sees.
-    Listing(fn(&Coordinator, Viewer, Args) -> Result<Pending, CommandError>),
+    Listing(ListingHandler),
     /// A handler for a command that needs the client's session or the server's state.
     Session(SessionHandler),
 }

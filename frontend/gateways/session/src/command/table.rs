@@ -1,16 +1,13 @@
-//! The command table: from a client's words to a row, checked once when it is built.
+//! Gathers the rows of all commands into the [table](tercet_table), and keeps the handlers that need a session.
 
 use std::sync::LazyLock;
 
-use bytes::Bytes;
-use hashbrown::HashMap;
-use tercet_commands::{
-    Args, Argument, Call, CommandError, DatabaseOperation, Flag, GROUPS, KeyUse, Positions, Property,
-    QUOTED_BYTES_MAX, SyntaxError, quoted, quoted_to, wrong_arity,
-};
-use tercet_common::{Database, UnixMillis};
+use tercet_commands::GROUPS;
+pub use tercet_table::{CommandTable, Entry, Run};
 
-use super::{Handler, Spec, connection, generic, pubsub, scripting, search, server, transaction};
+use super::{
+    Handler, SessionHandler, Spec, connection, generic, pubsub, scripting, search, server, transaction,
+};
 
 /// The rows of this crate's commands, with one slice for each family. The rows of the commands that are functions
 /// of their keys' values are in [`GROUPS`].
@@ -27,376 +24,42 @@ static ROWS: [&[&Spec]; 7] = [
 /// The table of all commands, built on first use from the rows of this crate and of
 /// `tercet_commands`.
 pub static TABLE: LazyLock<CommandTable> = LazyLock::new(|| {
-    let functions: Vec<&Spec> = GROUPS.iter().copied().flatten().map(|row| row.map(Handler::Call)).collect();
-    let rows: Vec<&[&Spec]> = ROWS.into_iter().chain([&functions[..]]).collect();
-    CommandTable::new(&rows).expect("the rows are tested to make a table")
+    let run = |handler| match handler {
+        Handler::Call(parse) => Run::Call(parse),
+        Handler::Data(run) => Run::Data(run),
+        Handler::Listing(run) => Run::Listing(run),
+        Handler::Session(_) => Run::Session,
+    };
+    let own = Vec::from_iter(ROWS.into_iter().flatten().map(|row| row.map(run)));
+    let functions = Vec::from_iter(GROUPS.iter().copied().flatten().map(|row| row.map(Run::Call)));
+    CommandTable::new(&[&own, &functions]).expect("the rows are tested to make a table")
 });
 
-/// The maximum length of a command's or subcommand's name, in bytes. It bounds the work spent on
-/// unknown names.
-const NAME_BYTES_MAX: usize = 32;
-
-/// A command or subcommand in the table: its row, and the facts that are derived from the row once.
-#[derive(derive_more::Debug)]
-#[debug("Entry({name})")]
-pub struct Entry {
-    /// The index of this entry in [`CommandTable::entries`], by which counters and permissions are
-    /// kept.
-    pub id: usize,
-    pub spec: &'static Spec,
-    /// The command's full name in lower case, as Redis writes it: `get` or `client|kill`.
-    pub name: &'static str,
-    pub overlap: Overlap,
-    /// The number of words that name the command: 1, or 2 for a subcommand.
-    pub words: usize,
-    /// The fixed positions of the command's keys, joined from its key specifications.
-    pub positions: Positions,
-    /// The tree of the command's arguments, parsed from its syntax.
-    pub arguments: Vec<Argument>,
-    /// The properties in the command's row, followed by those of its container if it is a subcommand.
-    pub properties: Vec<Property>,
-    subcommands: HashMap<&'static [u8], usize>,
-}
-
-/// How a command may share the pipeline with others.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Overlap {
-    /// The command is one operation on one key.
-    OneKey,
-    /// The command uses several keys, all of which it names.
-    Independent,
-    /// The command uses keys that are not known before it runs, or sends a message that must not
-    /// overtake earlier writes.
-    AnyKeys,
-    /// The command may use any keys, and its arguments decide whether it blocks. Unless it does, it
-    /// overlaps with others like [`Self::AnyKeys`].
-    MayBlock,
-    /// The command runs alone: it starts when all earlier commands of the connection are done, and
-    /// later ones wait for it.
-    Barrier,
-}
-
-impl Entry {
-    pub fn has(&self, flag: Flag) -> bool {
-        self.spec.flags.contains(&flag)
-    }
-
-    /// Returns whether the command has a property, in its own row or in that of its container.
-    #[inline]
-    pub fn is(&self, property: Property) -> bool {
-        self.properties.contains(&property)
-    }
-
-    /// Returns whether the command subscribes to channels, shard channels or patterns.
-    pub fn subscribes(&self) -> bool {
-        self.is(Property::Subscribes) || self.is(Property::SubscribesToPatterns)
-    }
-
-    /// Returns whether the command begins or ends subscriptions.
-    pub fn changes_subscriptions(&self) -> bool {
-        self.subscribes() || self.is(Property::Unsubscribes)
-    }
-
-    /// Returns the command's operation if it works on whole databases.
-    pub fn database_operation(&self) -> Option<DatabaseOperation> {
-        self.properties.iter().find_map(|property| match *property {
-            Property::OnDatabase(operation) => Some(operation),
-            _ => None,
-        })
-    }
-
-    /// Returns whether these words of the command ask for the first page of a database's keys.
-    pub(crate) fn begins_scan(&self, words: &[Bytes]) -> bool {
-        self.is(Property::OnDatabase(DatabaseOperation::Page)) && words[1] == "0"
-    }
-
-    /// Returns whether the command writes, or runs a script that may.
-    pub fn may_write(&self) -> bool {
-        self.has(Flag::Write) || self.has(Flag::NoMandatoryKeys) && !self.has(Flag::ReadOnly)
-    }
-
-    /// Returns whether the command is a read that may run again after its reply was lost. FT.CURSOR
-    /// is not, because it would skip rows.
-    pub fn is_repeatable_read(&self) -> bool {
-        self.has(Flag::ReadOnly) && !self.is(Property::NotRepeatable)
-    }
-
-    /// Returns whether the command needs only keys and values, and no session.
-    pub fn is_data(&self) -> bool {
-        matches!(self.spec.run, Some(Handler::Call(_) | Handler::Data(_) | Handler::Listing(_)))
-    }
-
-    /// Returns whether all effects of the command are part of one transaction, which can then store
-    /// its receipt.
-    pub fn is_transactional(&self) -> bool {
-        matches!(self.spec.run, Some(Handler::Call(_))) || self.has(Flag::NoMandatoryKeys)
-    }
-
-    /// Parses the words of this command into a call. Returns `None` if the command is not a function of its keys'
-    /// values.
-    pub fn parse(&self, words: &[Bytes]) -> Option<Result<Call, CommandError>> {
-        let Some(Handler::Call(parse)) = self.spec.run else { return None };
-        Some(parse(Args::new(self.name, Database::ZERO, words[self.words..].to_vec(), UnixMillis::now)))
-    }
-
-    /// Finds a command's keys by parsing its words, for commands whose keys are not all at the
-    /// fixed positions of [`Self::key_places`].
-    pub fn parsed_keys(&self, words: &[Bytes]) -> Result<Vec<KeyUse>, CommandError> {
-        self.parse(words).map_or(Ok(Vec::new()), |call| Ok(call?.keys.into_vec()))
-    }
-
-    /// Iterates over the indexes of the keys in a call of `argc` words, going by the fixed
-    /// positions in the command's row. Positions past the last word are left out.
-    pub fn key_places(&self, argc: usize) -> impl Iterator<Item = usize> + use<> {
-        self.positions.within(argc)
-    }
-
-    /// Iterates over the command's subcommands, in the order of their rows.
-    pub fn subcommands<'a>(&'a self, table: &'a CommandTable) -> impl Iterator<Item = &'a Entry> {
-        self.spec
-            .subcommands
-            .iter()
-            .filter_map(|spec| self.subcommands.get(spec.name.as_bytes()).map(|id| &table.entries[*id]))
-    }
-}
-
-/// A mistake in a row that keeps the command table from being built. A test finds it.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum TableError {
-    #[error("`{0}` is no name for a command: 1 to {NAME_BYTES_MAX} of a-z, 0-9, `-`, `_`")]
-    Name(String),
-    #[error("two rows are named `{0}`")]
-    Duplicate(String),
-    #[error("`{0}` has an arity that its own name does not meet")]
-    Arity(String),
-    #[error("`{0}` has keys where there can be no arguments, or in no order")]
-    Keys(String),
-    #[error("`{0}` has key specifications that contradict its flags")]
-    KeyFlags(String),
-    #[error("`{0}` has neither handler nor subcommands, or subcommands of subcommands")]
-    Subcommands(String),
-    #[error("`{0}` has a mistake in its syntax: {1}")]
-    Syntax(String, SyntaxError),
-}
-
-/// All commands and subcommands, with their lookup by name. The rows are validated once, when the
-/// table is built.
-#[derive(Debug)]
-pub struct CommandTable {
-    entries: Vec<Entry>,
-    names: HashMap<&'static [u8], usize>,
-}
-
-impl CommandTable {
-    pub fn new(groups: &[&[&'static Spec]]) -> Result<Self, TableError> {
-        let mut table = Self { entries: Vec::new(), names: HashMap::new() };
-        for &spec in groups.iter().copied().flatten() {
-            let id = table.add(spec, spec.name, None)?;
-            if table.names.insert(spec.name.as_bytes(), id).is_some() {
-                return Err(TableError::Duplicate(spec.name.to_owned()));
-            }
-            for &sub in spec.subcommands {
-                // Names live as long as the table, which lives as long as the process.
-                let full: &'static str = format!("{}|{}", spec.name, sub.name).leak();
-                let sub_id = table.add(sub, full, Some(spec))?;
-                if table.entries[id].subcommands.insert(sub.name.as_bytes(), sub_id).is_some() {
-                    return Err(TableError::Duplicate(full.to_owned()));
-                }
+/// The handlers of the commands that need a session, indexed by [`Entry::id`].
+static SESSION_HANDLERS: LazyLock<Vec<Option<SessionHandler>>> = LazyLock::new(|| {
+    let mut handlers = vec![None; TABLE.entries().len()];
+    for row in ROWS.into_iter().flatten() {
+        let command = TABLE.find(row.name.as_bytes()).expect("the table is made of these rows");
+        let subcommands = command.subcommands(&TABLE).zip(row.subcommands);
+        for (entry, row) in subcommands.chain([(command, row)]) {
+            if let Some(Handler::Session(handler)) = row.run {
+                handlers[entry.id] = Some(handler);
             }
         }
-        Ok(table)
     }
+    handlers
+});
 
-    /// Checks a row and appends its entry, whose index it returns. `container` is given for a subcommand.
-    fn add(
-        &mut self,
-        spec: &'static Spec,
-        name: &'static str,
-        container: Option<&Spec>,
-    ) -> Result<usize, TableError> {
-        let words = if container.is_some() { 2 } else { 1 };
-        check(spec, name, words)?;
-        let arguments =
-            spec.syntax.arguments().map_err(|error| TableError::Syntax(name.to_owned(), error))?;
-        let id = self.entries.len();
-        let (overlap, positions) = (overlap(spec), spec.keys.positions());
-        let inherited: &[Property] = container.map_or(&[], |container| container.properties);
-        let properties = [spec.properties, inherited].concat();
-        self.entries.push(Entry {
-            id,
-            spec,
-            name,
-            overlap,
-            words,
-            positions,
-            arguments,
-            properties,
-            subcommands: HashMap::new(),
-        });
-        Ok(id)
-    }
-
-    pub fn entries(&self) -> &[Entry] {
-        &self.entries
-    }
-
-    /// Iterates over the top-level commands, leaving out subcommands.
-    pub fn commands(&self) -> impl Iterator<Item = &Entry> {
-        self.entries.iter().filter(|entry| entry.words == 1)
-    }
-
-    /// Looks up a command or subcommand by its name in any case, such as `client` or `client|kill`.
-    pub fn find(&self, name: &[u8]) -> Option<&Entry> {
-        let mut parts = name.splitn(2, |b| *b == b'|');
-        let command = look_up(&self.names, parts.next()?)?;
-        match parts.next() {
-            None => Some(&self.entries[command]),
-            Some(sub) => look_up(&self.entries[command].subcommands, sub).map(|id| &self.entries[id]),
-        }
-    }
-
-    /// Finds the command or subcommand that a client's words name, and checks the number of
-    /// arguments. The error is the one that Redis would give.
-    pub fn resolve(&self, words: &[Bytes]) -> Result<&Entry, CommandError> {
-        self.try_resolve(words).map_err(|error| match error {
-            Unresolved::Command => unknown_command(words),
-            Unresolved::Subcommand(container) => unknown_subcommand(container, &words[1]),
-            Unresolved::Arity(name) => wrong_arity(name),
-        })
-    }
-
-    /// Like [`Self::resolve`], for callers that word the error themselves.
-    pub(crate) fn try_resolve(&self, words: &[Bytes]) -> Result<&Entry, Unresolved> {
-        let command = words.first().and_then(|name| look_up(&self.names, name)).ok_or(Unresolved::Command)?;
-        let mut entry = &self.entries[command];
-        if let (false, Some(sub)) = (entry.subcommands.is_empty(), words.get(1)) {
-            match look_up(&entry.subcommands, sub) {
-                Some(id) => entry = &self.entries[id],
-                // A handler of a container that cannot be called bare is for its other subcommands.
-                None if entry.spec.run.is_some() && entry.spec.arity < -1 => {}
-                None => return Err(Unresolved::Subcommand(entry.spec.name)),
-            }
-        }
-        if arity_fits(entry.spec.arity, words.len()) { Ok(entry) } else { Err(Unresolved::Arity(entry.name)) }
-    }
-}
-
-/// Why a client's words name nothing that can run.
-pub(crate) enum Unresolved {
-    Command,
-    /// The command of this name has no such subcommand.
-    Subcommand(&'static str),
-    /// The command or subcommand of this name takes another number of arguments.
-    Arity(&'static str),
-}
-
-fn look_up(names: &HashMap<&'static [u8], usize>, name: &[u8]) -> Option<usize> {
-    let mut lower = [0; NAME_BYTES_MAX];
-    let lower = lower.get_mut(..name.len())?;
-    lower.copy_from_slice(name);
-    lower.make_ascii_lowercase();
-    names.get(&*lower).copied()
-}
-
-fn arity_fits(arity: i16, words: usize) -> bool {
-    let named = usize::from(arity.unsigned_abs());
-    if arity >= 0 { words == named } else { words >= named }
-}
-
-fn overlap(spec: &Spec) -> Overlap {
-    let Positions { first, last, .. } = spec.keys.positions();
-    let has = |flag| spec.flags.contains(&flag);
-    match spec.run {
-        _ if spec.properties.contains(&Property::BlocksOnRequest) => Overlap::MayBlock,
-        _ if has(Flag::Blocking) => Overlap::Barrier,
-        _ if spec.properties.contains(&Property::OpensQueue) => Overlap::Independent,
-        // Scripts and functions.
-        _ if has(Flag::NoMandatoryKeys) => Overlap::AnyKeys,
-        Some(Handler::Call(_)) if has(Flag::MovableKeys) || first == 0 => Overlap::AnyKeys,
-        Some(Handler::Call(_)) if first == last => Overlap::OneKey,
-        Some(Handler::Call(_)) => Overlap::Independent,
-        _ => Overlap::Barrier,
-    }
-}
-
-fn check(spec: &Spec, name: &str, words: usize) -> Result<(), TableError> {
-    let legal = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"-_.".contains(&b);
-    if spec.name.is_empty() || spec.name.len() > NAME_BYTES_MAX || !spec.name.bytes().all(legal) {
-        return Err(TableError::Name(name.to_owned()));
-    }
-    let least = usize::from(spec.arity.unsigned_abs());
-    if least < words {
-        return Err(TableError::Arity(name.to_owned()));
-    }
-    let Positions { first, last, step } = spec.keys.positions();
-    let none = spec.keys.positions() == Positions::NONE;
-    // The last fixed place of a key must be among the words that every call has.
-    let reach = |at: i16| usize::try_from(at).is_ok_and(|at| at >= words && at < least);
-    if !(none || step > 0 && reach(first) && (last < 0 || last >= first && reach(last))) {
-        return Err(TableError::Keys(name.to_owned()));
-    }
-    let has = |flag| spec.flags.contains(&flag);
-    let uses_keys = matches!(spec.run, Some(Handler::Call(_))) && (has(Flag::Write) || has(Flag::ReadOnly));
-    if has(Flag::MovableKeys) != spec.keys.are_movable() || uses_keys && spec.keys.0.is_empty() {
-        return Err(TableError::KeyFlags(name.to_owned()));
-    }
-    let nested = words == 2 && !spec.subcommands.is_empty();
-    // COMMAND may be called bare as well, so a handler beside subcommands is fine.
-    if nested || spec.run.is_none() && spec.subcommands.is_empty() {
-        return Err(TableError::Subcommands(name.to_owned()));
-    }
-    Ok(())
-}
-
-pub(crate) fn unknown_command(words: &[Bytes]) -> CommandError {
-    let name = words.first().map_or("".into(), |name| quoted(name));
-    let mut text = format!("ERR unknown command '{name}', with args beginning with: ");
-    let mut length = 0;
-    for word in words.iter().skip(1) {
-        if length >= QUOTED_BYTES_MAX {
-            break;
-        }
-        let word = quoted_to(word, QUOTED_BYTES_MAX - length);
-        length += word.len() + 3;
-        text.push_str(&format!("'{word}' "));
-    }
-    CommandError::text(text)
-}
-
-fn unknown_subcommand(container: &str, sub: &[u8]) -> CommandError {
-    let (sub, container) = (quoted(sub), container.to_ascii_uppercase());
-    CommandError::text(format!("ERR unknown subcommand '{sub}'. Try {container} HELP."))
+/// Returns the handler of a command of [`TABLE`] that runs as [`Run::Session`].
+pub(crate) fn session_handler(entry: &Entry) -> SessionHandler {
+    SESSION_HANDLERS[entry.id].expect("the command needs a session")
 }
 
 #[cfg(test)]
 mod tests {
-    use tercet_commands::{KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
-    use tercet_runner::Pending;
+    use bytes::Bytes;
 
     use super::*;
-    use crate::command::SessionContext;
-
-    fn run(_: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-        Ok(Pending::Ready(Reply::OK))
-    }
-
-    const ROW: Spec = Spec {
-        name: "test",
-        arity: -1,
-        syntax: Syntax::NONE,
-        flags: &[],
-        keys: Keys::NONE,
-        tips: Tips::None,
-        categories: &[],
-        properties: &[],
-        group: "generic",
-        summary: "",
-        since: "1.0.0",
-        complexity: "O(1)",
-        notes: "",
-        subcommands: &[],
-        run: Some(Handler::Session(run)),
-    };
 
     fn words(words: &[&'static str]) -> Vec<Bytes> {
         words.iter().map(|w| Bytes::from_static(w.as_bytes())).collect()
@@ -410,29 +73,8 @@ mod tests {
     fn the_rows_make_a_table() {
         for entry in TABLE.entries() {
             assert!(!entry.spec.summary.is_empty() && !entry.spec.since.is_empty(), "{}", entry.name);
-        }
-    }
-
-    #[test]
-    fn impossible_rows_are_refused() {
-        let refusal = |row: Spec| CommandTable::new(&[&[Box::leak(Box::new(row))]]).unwrap_err();
-        assert_eq!(CommandTable::new(&[&[&ROW, &ROW]]).unwrap_err(), TableError::Duplicate("test".into()));
-        assert_eq!(refusal(Spec { arity: 0, ..ROW }), TableError::Arity("test".into()));
-        assert_eq!(refusal(Spec { name: "Test", ..ROW }), TableError::Name("Test".into()));
-        assert_eq!(refusal(Spec { run: None, ..ROW }), TableError::Subcommands("test".into()));
-        let unclosed = TableError::Syntax("test".into(), SyntaxError::Unclosed);
-        assert_eq!(refusal(Spec { syntax: Syntax("[key"), ..ROW }), unclosed);
-        const FIRST: Keys = Keys(&[KeySpec::at(1, KeyFlags::READ)]);
-        assert_eq!(refusal(Spec { keys: FIRST, ..ROW }), TableError::Keys("test".into()));
-
-        const COUNTED: Keys = Keys(&[KeySpec::counted(1, KeyFlags::READ)]);
-        let function = Some(Handler::Call(|_| Err(CommandError::SYNTAX)));
-        for row in [
-            Spec { keys: COUNTED, ..ROW },
-            Spec { flags: &[Flag::MovableKeys], ..ROW },
-            Spec { flags: &[Flag::Write], run: function, ..ROW },
-        ] {
-            assert_eq!(refusal(row), TableError::KeyFlags("test".into()));
+            let needs_session = matches!(entry.spec.run, Some(Run::Session));
+            assert_eq!(SESSION_HANDLERS[entry.id].is_some(), needs_session, "{}", entry.name);
         }
     }
 

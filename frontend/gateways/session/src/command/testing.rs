@@ -13,8 +13,7 @@ use tercet_coordinator::memory::MemoryEngine;
 use tercet_coordinator::{Busy, Coordinator, OpError};
 use tercet_runner::{Failure, Pending};
 
-use super::Handler;
-use super::table::TABLE;
+use super::table::{Run, TABLE};
 
 /// Runs data commands on an engine of its own.
 pub(super) struct Gateway {
@@ -84,9 +83,9 @@ impl Gateway {
         let args = Args::new(entry.name, self.database, command[entry.words..].to_vec(), UnixMillis::now)
             .within(tercet_runner::limits(&self.coordinator));
         match entry.spec.run {
-            Some(Handler::Call(parse)) => tercet_runner::start(&self.coordinator, parse(args)?),
-            Some(Handler::Data(handler)) => handler(&self.coordinator, args),
-            Some(Handler::Listing(handler)) => handler(&self.coordinator, Default::default(), args),
+            Some(Run::Call(parse)) => tercet_runner::start(&self.coordinator, parse(args)?),
+            Some(Run::Data(handler)) => handler(&self.coordinator, args),
+            Some(Run::Listing(handler)) => handler(&self.coordinator, Default::default(), args),
             _ => panic!("{} is no data command", entry.name),
         }
     }

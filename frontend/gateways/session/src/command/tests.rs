@@ -40,9 +40,10 @@ fn the_dispatcher_and_the_gateways_test_no_name_of_a_command() {
     assert!(tests_a_name(r#"matches!(queued.entry.name, "multi" | "exec")"#));
     assert!(!tests_a_name("Err(wrong_arity(entry.name))"));
 
-    let frontend = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let found =
-        ["session/src", "resp/src", "rest/src"].map(|sources| name_tests(&frontend.join(sources))).concat();
+    let gateways = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let found = Vec::from_iter(
+        fs::read_dir(gateways).unwrap().flat_map(|it| name_tests(&it.unwrap().path().join("src"))),
+    );
     assert!(found.is_empty(), "give the command's row a `Property` instead: {found:#?}");
 }
 

@@ -14,10 +14,10 @@ use tercet_coordinator::memory_line::LARGE_WRITE_BYTES;
 use tercet_coordinator::{Busy, OpError};
 use tercet_hub::ledger::Holding;
 use tercet_runner::Failure;
+use tercet_table::{Entry, unknown_command};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{Command, Dispatcher, Hooks, Replay, Waiting, uses_data};
-use crate::command::table::{Entry, unknown_command};
 use crate::freshness::{Cached, uses_functions};
 use crate::gateway::Gateway;
 use crate::pipeline::Footprint;

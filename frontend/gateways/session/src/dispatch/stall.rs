@@ -12,10 +12,10 @@ use tercet_commands::{CommandError, Flag, Property, Reply};
 use tercet_config::Config;
 use tercet_coordinator::OpError;
 use tercet_runner::Failure;
+use tercet_table::Entry;
 
 use super::stages::{Attempt, Stop};
 use super::{Command, Dispatcher, uses_data};
-use crate::command::table::Entry;
 use crate::multi::Watching;
 use crate::pipeline::{Call, Disposition};
 

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use tercet_commands::DatabaseOperation::{Count, List, Page};
 use tercet_commands::{CommandError, Property};
 use tercet_coordinator::status::shared_address;
+use tercet_table::{Entry, slot_of};
 
-use super::{moved, slot_of};
+use super::moved;
 use crate::Session;
-use crate::command::table::Entry;
 use crate::gateway::Gateway;
 
 /// The number of different slots that a client must send to the right frontend, without a MOVED between them, to be

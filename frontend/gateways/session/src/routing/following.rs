@@ -12,12 +12,12 @@ use tercet_coordinator::receipts::CommandId;
 use tercet_coordinator::shards::{Destination, ShardGuard};
 use tercet_coordinator::{Coordinator, OpError};
 use tercet_runner::{Failure, Pending};
+use tercet_table::Entry;
 
 use super::{ShardHold, UNSERVED, redirect};
 use crate::Session;
 use crate::blocked::Blocked;
 use crate::clients::Client;
-use crate::command::table::Entry;
 use crate::freshness::Cached;
 use crate::gateway::Gateway;
 

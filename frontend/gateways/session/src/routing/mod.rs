@@ -2,7 +2,6 @@
 
 pub mod client_hints;
 pub(super) mod following;
-mod slots;
 
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
@@ -18,16 +17,14 @@ use tercet_coordinator::shards::{Destination, Neighbour, ShardGuard, ShardMap, S
 use tercet_messaging::channels::Kind;
 use tercet_ring::Partitions;
 use tercet_runner::{Failure, Pending};
+use tercet_table::{CROSSSLOT, Entry, Form, slot_of, slot_of_all};
 
-use self::slots::CROSSSLOT;
-pub use self::slots::{slot_of, slot_of_all};
 use super::Session;
 use super::command::pubsub::end_shard_subscription;
-use super::command::table::Entry;
 use super::gateway::Gateway;
 use super::keyspace::NO_FLUSH;
 use super::roles::split;
-use super::scripting::invocation::{self, Form};
+use super::scripting::invocation;
 
 const UNSERVED: &str = "Hash slot not served";
 const OUTDATED_FLUSH: &str = "slots have left this frontend since the flush was sent; nothing was flushed";

@@ -6,9 +6,7 @@ use tercet_common::key::hash_slot;
 use tercet_coordinator::Coordinator;
 use tercet_ring::Partitions;
 use tercet_scripts::Flags;
-
-use crate::command::table::Entry;
-use crate::routing::slot_of;
+use tercet_table::{Entry, slot_of};
 
 /// The limits on the keys that one run of a script may use in a sharded cluster.
 pub(super) struct Confinement {

@@ -10,14 +10,15 @@ use tercet_common::{Database, UnixMillis};
 use tercet_runner::Pending;
 use tercet_runner::program::{Halt, Scope};
 use tercet_scripts::{Host, LogLevel, Stop};
+use tercet_table::{Entry, Run, Unresolved};
 
 use super::confinement::Confinement;
 use super::running::Registration;
 use crate::Session;
 use crate::access::client_info;
 use crate::acl::log;
-use crate::command::table::{Entry, Unresolved};
-use crate::command::{Handler, SessionContext, search};
+use crate::command::table::session_handler;
+use crate::command::{SessionContext, search};
 use crate::gateway::Gateway;
 use crate::growth::{Refusal, check_indexes};
 use crate::keyspace::Keyspace;
@@ -209,9 +210,7 @@ impl ScriptHost {
             .in_resp3(self.is_resp3);
         let coordinator = self.confinement.as_ref().map_or(&gateway.coordinator, |shard| &shard.coordinator);
         match (entry.database_operation(), entry.spec.run) {
-            (_, Some(Handler::Call(parse))) => {
-                parse(args).map_or_else(refused, |mut call| scope.call(&mut call))
-            }
+            (_, Some(Run::Call(parse))) => parse(args).map_or_else(refused, |mut call| scope.call(&mut call)),
             _ if entry.is(Property::SelectsDatabase) => {
                 args.next_database("SELECT").map_or_else(refused, |database| {
                     self.database = database;
@@ -239,20 +238,21 @@ impl ScriptHost {
                 search::parse(gateway, &self.session, entry, args, log::Context::Lua, denials)
                     .map_or_else(refused, |command| command.run_in(scope))
             }
-            (_, Some(Handler::Data(run))) if entry.has(Flag::PubSub) => {
+            (_, Some(Run::Data(run))) if entry.has(Flag::PubSub) => {
                 scope.wait(tercet_runner::batch::finish(run(coordinator, args)))
             }
-            (_, Some(Handler::Listing(run))) => {
+            (_, Some(Run::Listing(run))) => {
                 scope.wait(tercet_runner::batch::finish(run(coordinator, self.session.viewer(), args)))
             }
             // None of these changes anything outside the run's own session.
-            (_, Some(Handler::Session(run))) if !has_effects(entry) => {
+            (_, Some(Run::Session)) if !has_effects(entry) => {
                 // The others may have to wait, and must not be started twice.
                 if scope.is_inline() && !entry.is(Property::NeverWaits) {
                     return Err(Halt::NeedsThread);
                 }
                 let shows_empty_slowlog = self.has_reset_slowlog && entry.is(Property::ShowsSlowlog);
                 let session = &mut self.session;
+                let run = session_handler(entry);
                 match run(&mut SessionContext { gateway, session, may_wait: false, coordinator }, args) {
                     Ok(Pending::Ready(Reply::Integer(_))) if shows_empty_slowlog => Ok(Reply::Integer(0)),
                     Ok(Pending::Ready(_)) if shows_empty_slowlog => Ok(Reply::Array(Vec::new())),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tercet_commands::{Args, CodeSource, CommandError, Flag, Property, Reply, parse_i64};
+use tercet_commands::{Args, CodeSource, CommandError, Reply};
 use tercet_common::{Database, Key};
 use tercet_coordinator::Coordinator;
 use tercet_monitoring::activity::ACTIVITY;
@@ -12,6 +12,7 @@ use tercet_runner::atomic::Keys;
 use tercet_runner::program::{Halt, Program, Scope};
 use tercet_runner::{Failure, Pending, atomic};
 use tercet_scripts::{Flags, Sandbox, ScriptOutcome, Stop};
+use tercet_table::{Entry, Form};
 
 use super::NO_SANDBOX;
 use super::confinement::Confinement;
@@ -21,42 +22,9 @@ use super::pace::Pace;
 use super::running::{Kind, Registration};
 use super::scripts::{Stored, Storing};
 use crate::Session;
-use crate::command::table::Entry;
-use crate::command::{SessionContext, Spec};
+use crate::command::SessionContext;
 use crate::gateway::Gateway;
 use crate::growth::{self, refuses_code};
-
-/// The differences between the six commands that run code.
-#[derive(Clone, Copy)]
-pub(crate) struct Form {
-    name: &'static str,
-    pub(super) source: CodeSource,
-    pub(crate) is_read_only: bool,
-}
-
-impl Form {
-    /// Returns the form of the command that this row describes, or `None` if the command runs no code.
-    pub(crate) fn of(row: &Spec) -> Option<Self> {
-        let source = row.properties.iter().find_map(|property| match *property {
-            Property::Runs(source) => Some(source),
-            _ => None,
-        })?;
-        Some(Self { name: row.name, source, is_read_only: row.flags.contains(&Flag::ReadOnly) })
-    }
-
-    /// Finds KEYS and ARGV in the words of the command, its name first.
-    pub(crate) fn split(self, words: &[Bytes]) -> Result<(&[Bytes], &[Bytes]), CommandError> {
-        let [_, _, count, rest @ ..] = words else { return Err(tercet_commands::wrong_arity(self.name)) };
-        let count = parse_i64(count).ok_or(match self.source {
-            CodeSource::Function => CommandError::text("ERR Bad number of keys provided"),
-            CodeSource::Text | CodeSource::Sha => CommandError::NOT_AN_INTEGER,
-        })?;
-        let count =
-            usize::try_from(count).map_err(|_| CommandError::text("ERR Number of keys can't be negative"))?;
-        rest.split_at_checked(count)
-            .ok_or(CommandError::text("ERR Number of keys can't be greater than number of args"))
-    }
-}
 
 enum Code {
     Script(Arc<Stored>),

@@ -20,12 +20,11 @@ use tercet_common::memory::MemoryLimits;
 use tercet_coordinator::Coordinator;
 use tercet_runner::Failure;
 use tercet_scripts::{Flags, Limits, Pool, Sandbox, Script};
+use tercet_table::{Entry, Form};
 
 use self::functions::Functions;
-use self::invocation::Form;
 use self::running::Running;
 use self::scripts::Scripts;
-use crate::command::table::Entry;
 
 const NO_SANDBOX: &str = "ERR not enough memory for a Lua interpreter";
 

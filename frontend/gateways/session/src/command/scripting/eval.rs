@@ -4,10 +4,11 @@ use tercet_commands::{
     Args, CodeSource, CommandError, Flag, KeyFlags, KeySpec, Keys, Property, Syntax, Tips,
 };
 use tercet_runner::Pending;
+use tercet_table::Form;
 
 use super::ROW;
 use crate::command::{Handler, SessionContext, Spec};
-use crate::scripting::invocation::{Form, Invocation};
+use crate::scripting::invocation::Invocation;
 
 const READ_ONLY: &[Flag] = &[
     Flag::ReadOnly,

@@ -7,13 +7,13 @@ use tercet_commands::{
 };
 use tercet_runner::{Failure, Pending};
 use tercet_scripts::{Libraries, Library, RestorePolicy};
+use tercet_table::shown_to;
 
 use super::{ROW, kill, start};
 use crate::command::help::HELP;
 use crate::command::{Handler, SessionContext, Spec, generic};
 use crate::freshness::Cached;
 use crate::gateway::Gateway;
-use crate::monitor::shown_to;
 use crate::neighbours::documents::enforce;
 use crate::scripting::running::Kind;
 

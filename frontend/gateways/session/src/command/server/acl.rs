@@ -7,12 +7,12 @@ use tercet_commands::{
     wrong_subcommand_arity,
 };
 use tercet_runner::{Pending, atomic};
+use tercet_table::Unresolved;
 
 use super::ROW;
 use crate::access::disconnect_revoked;
 use crate::acl::{DEFAULT_USER, Directory, is_word};
 use crate::command::help::HELP;
-use crate::command::table::Unresolved;
 use crate::command::{Handler, SessionContext, Spec};
 use crate::freshness::Cached;
 use crate::neighbours::documents::enforce;

@@ -5,10 +5,10 @@ use std::sync::atomic::Ordering;
 
 use tercet_commands::{Args, CommandError, Flag, Keys, Reply, ResponsePolicy, Syntax, Tips, quoted};
 use tercet_runner::Pending;
+use tercet_table::Entry;
 
 use super::ROW;
 use crate::command::help::HELP;
-use crate::command::table::Entry;
 use crate::command::{Handler, SessionContext, Spec};
 use crate::gateway::{Gateway, unix_seconds};
 use crate::latency::{Sample, Series};

@@ -1,9 +1,9 @@
 //! Sorts the commands of a MULTI by their effects, and refuses a queue that could not take effect as a whole.
 
 use tercet_commands::{CommandError, Flag, Property};
+use tercet_table::Entry;
 
 use crate::command::search;
-use crate::command::table::Entry;
 use crate::multi::Queued;
 
 /// What a queued command acts on, which decides when it runs, and what may share its MULTI.

@@ -14,16 +14,17 @@ use tercet_runner::atomic::Keys;
 use tercet_runner::batch::{self, QueuedCommand, Start};
 use tercet_runner::program::{Program, Scope};
 use tercet_runner::watch::Watched;
+use tercet_table::{Entry, Form, Run};
 
 use super::MULTI;
 use super::effect::{Effect, check_atomic};
 use crate::acl::log;
-use crate::command::table::Entry;
+use crate::command::table::session_handler;
 use crate::command::{Handler, SessionContext, Spec, search};
 use crate::gateway::Gateway;
 use crate::keyspace::Keyspace;
 use crate::multi::{Queue, Queued};
-use crate::scripting::invocation::{Form, Invocation};
+use crate::scripting::invocation::Invocation;
 use crate::stats::CommandResult;
 
 pub(super) static EXEC: Spec = Spec {
@@ -115,29 +116,32 @@ fn step(
         return on_keyspace(context, operation, args, plan);
     }
     let start: Start = match entry.spec.run {
-        Some(Handler::Call(parse)) => {
+        Some(Run::Call(parse)) => {
             return parse(args).map_or_else(|error| QueuedCommand::Started(Err(error)), QueuedCommand::Call);
         }
-        Some(Handler::Data(run)) => Box::new(move |coordinator| run(coordinator, args)),
-        Some(Handler::Listing(run)) => {
+        Some(Run::Data(run)) => Box::new(move |coordinator| run(coordinator, args)),
+        Some(Run::Listing(run)) => {
             let viewer = context.session.viewer();
             Box::new(move |coordinator| run(coordinator, viewer, args))
         }
         // FT.INFO and FT._LIST have to see which indexes exist at their places.
-        Some(Handler::Session(_))
+        Some(Run::Session)
             if effect == Effect::Keys
                 || effect == Effect::Nothing && plan.is_some() && entry.spec.group == search::GROUP =>
         {
             return search::step(context, entry, args, plan.cloned());
         }
-        Some(Handler::Session(run)) if matches!(effect, Effect::Revocable | Effect::Session) => {
-            return QueuedCommand::Started(run(context, args));
+        Some(Run::Session) if matches!(effect, Effect::Revocable | Effect::Session) => {
+            return QueuedCommand::Started(session_handler(entry)(context, args));
         }
-        Some(Handler::Session(run)) => {
+        Some(Run::Session) => {
             let (gateway, mut session) = (context.gateway.clone(), context.session.fork());
             Box::new(move |coordinator: &Coordinator| {
                 let (gateway, session) = (&gateway, &mut session);
-                run(&mut SessionContext { gateway, session, may_wait: false, coordinator }, args)
+                session_handler(entry)(
+                    &mut SessionContext { gateway, session, may_wait: false, coordinator },
+                    args,
+                )
             })
         }
         None => return QueuedCommand::Started(Err(wrong_arity(entry.name))),

@@ -5,10 +5,10 @@ use tercet_commands::{
     Args, Argument, Category, CommandError, Keys, Repetition, Reply, Shape, Syntax, Tips, ValueType,
 };
 use tercet_runner::Pending;
+use tercet_table::{CommandTable, Entry};
 
 use super::key_specs::status_set;
 use super::{FLAGS, ROW};
-use crate::command::table::{CommandTable, Entry};
 use crate::command::{Handler, SessionContext, Spec};
 
 pub(super) static DOCS: Spec = Spec {

@@ -3,10 +3,10 @@
 use strum::VariantArray;
 use tercet_commands::{Args, Category, CommandError, Flag, Keys, Positions, Reply, Syntax, Tips};
 use tercet_runner::Pending;
+use tercet_table::Entry;
 
 use super::key_specs::{self, status_set};
 use super::{FLAGS, ROW};
-use crate::command::table::Entry;
 use crate::command::{Handler, SessionContext, Spec};
 use crate::gateway::Gateway;
 

@@ -4,10 +4,10 @@ use bytes::Bytes;
 use tercet_commands::glob::glob_match;
 use tercet_commands::{Args, Category, CommandError, Keys, Reply, Syntax, Tips};
 use tercet_runner::Pending;
+use tercet_table::Entry;
 
 use super::{FLAGS, ROW};
 use crate::command::server::module::MODULES;
-use crate::command::table::Entry;
 use crate::command::{Handler, SessionContext, Spec};
 
 pub(super) static LIST: Spec = Spec {

@@ -9,7 +9,6 @@ mod list;
 use tercet_commands::{Args, Category, CommandError, Flag, Keys, Property, Reply, Syntax, Tips};
 use tercet_runner::Pending;
 
-pub(crate) use self::get_keys::keys_of;
 use super::ROW;
 use crate::command::help::HELP;
 use crate::command::{Handler, SessionContext, Spec};

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Syntax, Tips};
 use tercet_coordinator::status::FrontendStatus;
 use tercet_runner::Pending;
+use tercet_table::unknown_command;
 
 use super::ROW;
 use crate::clients::Port;
 use crate::command::help::HELP;
-use crate::command::table::unknown_command;
 use crate::command::{Handler, SessionContext, SessionHandler, Spec};
 use crate::gateway::Gateway;
 use crate::roles::{Link, Roles, Upstream, sentinel_address, split};

@@ -4,10 +4,9 @@ use bytes::Bytes;
 use tercet_commands::{CommandError, Flag, Positions, Property};
 use tercet_common::key::hash_slot;
 
-use crate::command::table::Entry;
-use crate::scripting::invocation::Form;
+use crate::{Entry, Form};
 
-pub(super) const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+pub const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
 /// Returns the hash slot of a command's keys or shard channels, or CROSSSLOT if they are in several. Returns
 /// `None` if the command names none, or is too malformed to tell: any frontend can answer it then.
@@ -39,4 +38,27 @@ pub fn slot_of_all<'a>(
 fn only(mut slots: impl Iterator<Item = u16>) -> Result<Option<u16>, CommandError> {
     let first = slots.next();
     if slots.all(|slot| Some(slot) == first) { Ok(first) } else { Err(CommandError::text(CROSSSLOT)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_commands::GROUPS;
+    use tercet_commands::testing::words;
+
+    use super::*;
+    use crate::{CommandTable, Run};
+
+    #[test]
+    fn a_call_has_the_slot_of_its_keys_wherever_they_stand() {
+        let rows = Vec::from_iter(GROUPS.iter().copied().flatten().map(|row| row.map(Run::Call)));
+        let table = CommandTable::new(&[&rows]).unwrap();
+        let slot = |line| slot_of(table.resolve(&words(line)).unwrap(), &words(line));
+        for line in ["GET a", "MSET a 1 {a}b 2", "LMPOP 2 a {a}b LEFT"] {
+            assert_eq!(slot(line), Ok(Some(hash_slot(b"a"))), "{line}");
+        }
+        for line in ["MSET a 1 b 2", "LMPOP 2 a b LEFT"] {
+            assert_eq!(slot(line), Err(CommandError::text(CROSSSLOT)), "{line}");
+        }
+        assert_eq!(slot("LMPOP x a LEFT"), Ok(None));
+    }
 }
