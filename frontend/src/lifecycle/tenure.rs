@@ -124,7 +124,7 @@ impl TenureHandle {
         cluster.set_stalled(is_stalled);
         if is_stalled {
             let are_well = workers.are_alive && !workers.are_slow && cluster.unavailable_partitions() == 0;
-            self.watchdog.explain(!are_well || gateway.scripting.running.busy(|_| true).is_some());
+            self.watchdog.explain(!are_well || gateway.scripting.running().busy(|_| true).is_some());
         }
     }
 }

@@ -197,7 +197,7 @@ impl Session {
             ready!(confirmation.demand(cx, gateway, Cached::Users, demand));
             // The call of an unknown function never reaches its keys.
             if uses_functions(entry)
-                && (demand > Demand::Nothing || gateway.scripting.functions.cached(&words[1]).is_none())
+                && (demand > Demand::Nothing || gateway.scripting.functions().cached(&words[1]).is_none())
             {
                 ready!(confirmation.demand(cx, gateway, Cached::Functions, Demand::Recent));
             }

@@ -115,7 +115,7 @@ impl Gateway {
         match cached {
             _ if version == *known => {}
             Cached::Users => self.users.refresh().await.map(|()| disconnect_revoked(self))?,
-            Cached::Functions => self.scripting.functions.refresh().await?,
+            Cached::Functions => self.scripting.functions().refresh().await?,
         }
         *known = version;
         if cached == Cached::Users && !self.demands_password() {

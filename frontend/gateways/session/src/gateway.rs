@@ -15,6 +15,7 @@ use tercet_followers::{Site, Source};
 use tercet_hub::Hub;
 use tercet_indexes::Indexes;
 use tercet_monitoring::symptom::Symptom;
+use tercet_scripting::Scripting;
 use tercet_table::CommandTable;
 
 use super::clients::{Clients, Peer};
@@ -26,7 +27,6 @@ use super::neighbours::messages::Senders;
 use super::pause::Pause;
 use super::resharding::Orders;
 use super::saving::Saving;
-use super::scripting::Scripting;
 use super::slowlog::Slowlog;
 use super::stats::Stats;
 use crate::acl::{DEFAULT_USER, Users};

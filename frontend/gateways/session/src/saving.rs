@@ -162,7 +162,7 @@ impl Save {
     async fn write(&self, begun: oneshot::Sender<()>) -> Result<(), SaveError> {
         let (gateway, dir) = (self.gateway.clone(), self.dir.clone());
         gateway.coordinator.engine().claim_snapshot_dir().await?;
-        let catalog = gateway.scripting.functions.catalog().await?;
+        let catalog = gateway.scripting.functions().catalog().await?;
         let (unfinished, mut writer) = on_thread(move || {
             let (unfinished, file) = Unfinished::create(dir)?;
             let mut writer = Writer::new(file)?;

@@ -12,6 +12,7 @@
 pub mod connection;
 pub mod generic;
 mod help;
+mod keyspace;
 pub mod pubsub;
 pub mod scripting;
 pub mod search;

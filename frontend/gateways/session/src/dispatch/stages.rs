@@ -187,7 +187,7 @@ impl Dispatcher {
     #[inline]
     fn check_busy_script(&mut self, Attempt { entry, command, .. }: &Attempt<'_>) -> Result<(), Stop> {
         let Self { gateway, session, .. } = self;
-        match gateway.scripting.running.busy(|locked| session.meets_script(locked, entry, &command.words)) {
+        match gateway.scripting.running().busy(|locked| session.meets_script(locked, entry, &command.words)) {
             Some(busy) => Err(session.refuse(entry, busy).into()),
             None => Ok(()),
         }

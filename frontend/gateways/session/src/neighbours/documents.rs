@@ -17,13 +17,13 @@ use tercet_proto::frontends::{self as wire, RefreshRequest, Stale};
 use tercet_proto::peer;
 use tercet_ring::Partitions;
 use tercet_runner::Failure;
+use tercet_scripting::FLUSH_MARK;
 use tokio::time::{sleep, timeout, timeout_at};
 use tonic::Status;
 
 use crate::document::Document;
 use crate::freshness::{CHECK_AGE_MAX, Cached};
 use crate::gateway::Gateway;
-use crate::scripting::scripts::FLUSH_MARK;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_AFTER: Duration = Duration::from_millis(50);
@@ -49,7 +49,7 @@ pub(super) async fn keep_code_current(gateway: &Arc<Gateway>) {
         let _ = gateway.confirm(Cached::Functions, Instant::now()).await;
         if let Ok(version) = Document::version(&gateway.coordinator, Database::SCRIPTS, FLUSH_MARK).await
             && known != Some(version)
-            && gateway.scripting.scripts.refresh(false).await.is_ok()
+            && gateway.scripting.scripts().refresh(false).await.is_ok()
         {
             known = Some(version);
         }
@@ -76,8 +76,8 @@ pub async fn serve(gateway: &Arc<Gateway>, request: RefreshRequest) -> Result<()
     let refreshed = match stale {
         Stale::Users => gateway.confirm(Cached::Users, Instant::now()).await.map(drop),
         Stale::Functions => gateway.confirm(Cached::Functions, Instant::now()).await.map(drop),
-        Stale::CachedScripts => gateway.scripting.scripts.refresh(true).await,
-        Stale::StoredScripts => gateway.scripting.scripts.flush().await,
+        Stale::CachedScripts => gateway.scripting.scripts().refresh(true).await,
+        Stale::StoredScripts => gateway.scripting.scripts().flush().await,
     };
     refreshed.map_err(|failure| Status::unavailable(failure.line()))?;
     match request.shard {
@@ -161,7 +161,7 @@ pub(crate) async fn enforce(gateway: &Gateway, cached: Cached) -> Result<(), Com
 /// Runs SCRIPT FLUSH: deletes the stored scripts in every shard, and has all frontends drop their
 /// cached ones.
 pub(crate) async fn flush_scripts(gateway: &Gateway) -> Result<(), Failure> {
-    let scripts = &gateway.scripting.scripts;
+    let scripts = gateway.scripting.scripts();
     let Some(shards) = gateway.coordinator.shards() else { return scripts.flush().await };
     // This waits for the scripts that are being stored in the background.
     scripts.refresh(true).await?;
@@ -183,7 +183,7 @@ pub(crate) async fn flush_scripts(gateway: &Gateway) -> Result<(), Failure> {
 async fn delete_scripts(gateway: &Gateway, shards: &Shards) -> Result<bool, Failure> {
     let served = |map: &ShardMap| (map.is_served() && !map.places.is_empty()).then(|| map.clone());
     let map = shards.wait_for(served).await?;
-    gateway.scripting.scripts.flush().await?;
+    gateway.scripting.scripts().flush().await?;
     let mut owners = map.neighbours.clone();
     owners.retain(|other| map.places.iter().any(|(_, place)| *place == ShardOwner::There(other.clone())));
     let asked = try_join_all(owners.iter().map(|owner| ask(owner, Stale::StoredScripts, None))).await;

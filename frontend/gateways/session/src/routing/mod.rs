@@ -22,10 +22,10 @@ use tercet_table::{CROSSSLOT, Entry, Form, slot_of, slot_of_all};
 use super::Session;
 use super::command::pubsub::end_shard_subscription;
 use super::gateway::Gateway;
-use super::keyspace::NO_FLUSH;
 use super::roles::split;
-use super::scripting::invocation;
 
+pub(super) const NO_FLUSH: &str =
+    "ERR with several shards, a flush cannot be part of a transaction or script; send it by itself";
 const UNSERVED: &str = "Hash slot not served";
 const OUTDATED_FLUSH: &str = "slots have left this frontend since the flush was sent; nothing was flushed";
 
@@ -58,17 +58,17 @@ pub(super) struct Search {
 }
 
 impl Search {
-    /// Loads the scripts and functions that the command needs into memory ([`invocation::fetch`]),
+    /// Loads the scripts and functions that the command needs into memory ([`tercet_scripting::Scripting::fetch`]),
     /// and is ready once they are there.
     pub(super) fn poll_code(
         &mut self,
         cx: &mut Context<'_>,
-        gateway: &Arc<Gateway>,
+        gateway: &Gateway,
         session: &Session,
         (entry, words): (&Entry, &[Bytes]),
     ) -> Poll<Result<(), Failure>> {
         if self.code.is_none() {
-            self.code = invocation::fetch(gateway, commands_of(session, entry, words));
+            self.code = gateway.scripting.fetch(commands_of(session, entry, words));
         }
         if let Some(code) = &mut self.code {
             *code = Pending::Ready(ready!(code.poll_unpin(cx))?);

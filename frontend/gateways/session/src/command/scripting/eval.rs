@@ -7,8 +7,8 @@ use tercet_runner::Pending;
 use tercet_table::Form;
 
 use super::ROW;
+use crate::command::scripting::invocation::Invocation;
 use crate::command::{Handler, SessionContext, Spec};
-use crate::scripting::invocation::Invocation;
 
 const READ_ONLY: &[Flag] = &[
     Flag::ReadOnly,

@@ -6,6 +6,7 @@ use tercet_commands::{
     wrong_subcommand_arity,
 };
 use tercet_runner::{Failure, Pending};
+use tercet_scripting::Kind;
 use tercet_scripts::{Libraries, Library, RestorePolicy};
 use tercet_table::shown_to;
 
@@ -15,7 +16,6 @@ use crate::command::{Handler, SessionContext, Spec, generic};
 use crate::freshness::Cached;
 use crate::gateway::Gateway;
 use crate::neighbours::documents::enforce;
-use crate::scripting::running::Kind;
 
 pub(super) static FUNCTION: Spec = Spec {
     name: "function",
@@ -132,7 +132,7 @@ async fn change(
     gateway: &Gateway,
     edit: impl Fn(&mut Libraries) -> Result<(), String>,
 ) -> Result<(), Failure> {
-    gateway.scripting.functions.change(edit).await?;
+    gateway.scripting.functions().change(edit).await?;
     Ok(enforce(gateway, Cached::Functions).await?)
 }
 
@@ -157,7 +157,7 @@ fn delete(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, C
 
 fn dump(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
     start(context, |gateway| async move {
-        Ok(Reply::Bulk(gateway.scripting.functions.catalog().await?.dump.clone()))
+        Ok(Reply::Bulk(gateway.scripting.functions().catalog().await?.dump.clone()))
     })
 }
 
@@ -187,7 +187,7 @@ fn list(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Com
         }
     }
     start(context, |gateway| async move {
-        Ok(gateway.scripting.functions.catalog().await?.libraries.list(pattern.as_deref(), with_code))
+        Ok(gateway.scripting.functions().catalog().await?.libraries.list(pattern.as_deref(), with_code))
     })
 }
 
@@ -203,7 +203,7 @@ fn load(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Com
     }
     let text = args.next_bytes()?;
     start(context, |gateway| async move {
-        let functions = &gateway.scripting.functions;
+        let functions = gateway.scripting.functions();
         let library = functions.compile(&text).await?;
         change(&gateway, |all| {
             allow_repetition(&gateway, all, &library);
@@ -232,7 +232,7 @@ fn restore(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, 
     };
     let texts = restore_functions(&payload, args.limits().value_bytes_max).map_err(CommandError::text)?;
     start(context, |gateway| async move {
-        let functions = &gateway.scripting.functions;
+        let functions = gateway.scripting.functions();
         let mut libraries = Vec::new();
         for text in texts {
             libraries.push(functions.compile(&text).await?);
@@ -249,8 +249,8 @@ fn restore(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, 
 fn stats(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
     let viewer = context.session.viewer();
     start(context, |gateway| async move {
-        let libraries = &gateway.scripting.functions.catalog().await?.libraries;
-        let running = gateway.scripting.running.oldest(Kind::Function).map_or(Reply::Null, |run| {
+        let libraries = &gateway.scripting.functions().catalog().await?.libraries;
+        let running = gateway.scripting.running().oldest(Kind::Function).map_or(Reply::Null, |run| {
             let millis = i64::try_from(run.started_at.elapsed().as_millis()).unwrap_or(i64::MAX);
             Reply::fields([
                 ("name", Reply::bulk_or_null(run.words.get(1).cloned())),

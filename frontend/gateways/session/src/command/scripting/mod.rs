@@ -2,16 +2,18 @@
 
 mod eval;
 mod function;
+mod host;
+pub(super) mod invocation;
 mod script;
 
 use std::sync::Arc;
 
 use tercet_commands::{Category, CommandError, Flag, Reply};
 use tercet_runner::{Failure, Pending, atomic};
+use tercet_scripting::Kind;
 
 use super::{SessionContext, Spec};
 use crate::gateway::Gateway;
-use crate::scripting::running::Kind;
 
 pub static COMMANDS: &[&Spec] = &[
     &eval::EVAL,
@@ -45,7 +47,7 @@ where
 
 fn kill(context: &SessionContext<'_>, kind: Kind) -> Result<Pending, CommandError> {
     start(context, |gateway| async move {
-        gateway.scripting.running.kill(kind).await?;
+        gateway.scripting.running().kill(kind).await?;
         Ok(Reply::OK)
     })
 }

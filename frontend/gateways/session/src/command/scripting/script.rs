@@ -2,12 +2,12 @@
 
 use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, ResponsePolicy, Syntax, Tips};
 use tercet_runner::Pending;
+use tercet_scripting::Kind;
 
 use super::{ROW, kill, start};
 use crate::command::help::HELP;
 use crate::command::{Handler, SessionContext, Spec, generic};
 use crate::neighbours::documents::flush_scripts;
-use crate::scripting::running::Kind;
 
 pub(super) static SCRIPT: Spec = Spec {
     name: "script",
@@ -107,7 +107,7 @@ fn exists(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, C
     start(context, |gateway| async move {
         let mut found = Vec::new();
         for sha in args.rest() {
-            found.push(Reply::boolean_integer(gateway.scripting.scripts.find(&sha).await?.is_some()));
+            found.push(Reply::boolean_integer(gateway.scripting.scripts().find(&sha).await?.is_some()));
         }
         Ok(Reply::Array(found))
     })
@@ -123,6 +123,6 @@ fn flush(context: &mut SessionContext<'_>, args: Args) -> Result<Pending, Comman
 fn load(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
     let text = args.next_bytes()?;
     start(context, |gateway| async move {
-        Ok(Reply::bulk(gateway.scripting.scripts.add(text, true).await?.script.sha.clone()))
+        Ok(Reply::bulk(gateway.scripting.scripts().add(text, true).await?.sha().to_owned()))
     })
 }

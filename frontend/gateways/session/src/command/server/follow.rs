@@ -180,7 +180,7 @@ fn take(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Com
     Ok(atomic::start(async move {
         let outcome = Box::pin(gateway.site.take(&frame, &mut applied)).await;
         if applied.functions {
-            gateway.scripting.functions.reread().await;
+            gateway.scripting.functions().reread().await;
         }
         if applied.indexes {
             gateway.indexes.reread();

@@ -203,7 +203,7 @@ impl Transfer {
                 Some(SnapshotEncoder::for_file(&self.gateway.coordinator, false).await.map_err(failure)?)
             }
         };
-        let catalog = self.gateway.scripting.functions.catalog().await?;
+        let catalog = self.gateway.scripting.functions().catalog().await?;
         let (mut file, head) =
             MarkedFile::begin(RDB_VERSION, catalog.libraries.iter().map(|library| &library.text));
         self.has_begun = true;

@@ -19,12 +19,12 @@ use tercet_table::{Entry, Form, Run};
 use super::MULTI;
 use super::effect::{Effect, check_atomic};
 use crate::acl::log;
+use crate::command::keyspace::Keyspace;
+use crate::command::scripting::invocation::Invocation;
 use crate::command::table::session_handler;
 use crate::command::{Handler, SessionContext, Spec, search};
 use crate::gateway::Gateway;
-use crate::keyspace::Keyspace;
 use crate::multi::{Queue, Queued};
-use crate::scripting::invocation::Invocation;
 use crate::stats::CommandResult;
 
 pub(super) static EXEC: Spec = Spec {

@@ -127,9 +127,9 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     fixed("bind", |g| g.config.resp_listen.ip().to_string()),
     live(
         "busy-reply-threshold",
-        |g| g.scripting.running.threshold_ms.load(Relaxed).to_string(),
+        |g| g.scripting.running().threshold_ms().to_string(),
         COUNT,
-        |g, value| g.scripting.running.threshold_ms.store(parsed(value), Relaxed),
+        |g, value| g.scripting.running().set_threshold_ms(parsed(value)),
     ),
     live("client-output-buffer-limit", buffer_limits, Other(syntax::buffer_limits), set_buffer_limits),
     pinned(

@@ -160,7 +160,7 @@ fn memory(facts: &Facts<'_>, out: &mut String) {
         field(out, "used_memory_dataset", bytes);
     }
     size(out, "total_system_memory", process::system_bytes());
-    let (scripts, script_bytes) = facts.gateway.scripting.scripts.cached_len_and_bytes();
+    let (scripts, script_bytes) = facts.gateway.scripting.scripts().cached_len_and_bytes();
     field(out, "used_memory_scripts_eval", script_bytes);
     field(out, "number_of_cached_scripts", scripts);
     size(out, "maxmemory", settings.bytes_max.cast_unsigned());

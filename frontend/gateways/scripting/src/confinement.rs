@@ -9,9 +9,9 @@ use tercet_scripts::Flags;
 use tercet_table::{Entry, slot_of};
 
 /// The limits on the keys that one run of a script may use in a sharded cluster.
-pub(super) struct Confinement {
+pub struct Confinement {
     /// The coordinator of the script's shard, or of the whole frontend if the script has no shard.
-    pub(super) coordinator: Coordinator,
+    coordinator: Coordinator,
     /// The hash slot to which the script is confined unless it may cross slots: that of its
     /// declared keys, or else of the first key that it uses.
     slot: Option<u16>,
@@ -19,12 +19,16 @@ pub(super) struct Confinement {
 }
 
 impl Confinement {
-    pub(super) fn new(coordinator: Coordinator, keys: &[Bytes], flags: Option<Flags>) -> Self {
+    pub fn new(coordinator: Coordinator, keys: &[Bytes], flags: Option<Flags>) -> Self {
         let may_cross_slots = flags.is_none_or(|flags| flags.allow_cross_slot_keys);
         Self { coordinator, slot: keys.first().map(|key| hash_slot(key)), may_cross_slots }
     }
 
-    pub(super) fn check(&mut self, entry: &Entry, words: &[Bytes]) -> Result<(), CommandError> {
+    pub fn coordinator(&self) -> &Coordinator {
+        &self.coordinator
+    }
+
+    pub fn check(&mut self, entry: &Entry, words: &[Bytes]) -> Result<(), CommandError> {
         let crosses = |_| {
             CommandError::text(format!(
                 "ERR Command '{}' in script attempted to access keys that don't hash to the same slot",

@@ -9,22 +9,24 @@ const SKIPS_MAX: u32 = 1_023;
 /// runs fail. One failure means little: the thread may just have been preempted. Races between clients only blur
 /// the counts.
 #[derive(Default)]
-pub(super) struct Pace {
+pub struct Pace {
     penalty: AtomicU32,
     skips: AtomicU32,
 }
 
 impl Pace {
     /// Whether the next run should go straight to a thread.
-    pub(super) fn skips_inline(&self) -> bool {
+    #[inline]
+    pub fn skips_inline(&self) -> bool {
         self.skips.try_update(Relaxed, Relaxed, |skips| skips.checked_sub(1)).is_ok()
     }
 
-    pub(super) fn finished_inline(&self) {
+    #[inline]
+    pub fn finished_inline(&self) {
         self.penalty.store(self.penalty.load(Relaxed) * 7 / 8, Relaxed);
     }
 
-    pub(super) fn needed_thread(&self) {
+    pub fn needed_thread(&self) {
         let penalty = self.penalty.load(Relaxed);
         self.skips.store(penalty, Relaxed);
         self.penalty.store((penalty * 2 + 1).min(SKIPS_MAX), Relaxed);

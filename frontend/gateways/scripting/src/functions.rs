@@ -11,29 +11,29 @@ use tercet_commands::rdb::{dump_functions, restore_functions};
 use tercet_commands::{CommandError, Reply};
 use tercet_common::Database;
 use tercet_config::Config;
+use tercet_coordinator::document::Document;
 use tercet_coordinator::{Busy, Coordinator, pools};
 use tercet_runner::Failure;
 use tercet_scripts::{Flags, Host, Libraries, Library, Limits, LogLevel, Pool, RestorePolicy, Sandbox, Stop};
 
 use super::pace::Pace;
-use super::{compile, host};
-use crate::document::Document;
+use super::{compile, log};
 
 const DOCUMENT: &str = tercet_core::transactions::names::FUNCTIONS;
 /// How long a new library may take to register its functions, as in Redis.
 const LOAD_TIME_MAX: Duration = Duration::from_millis(500);
 
-pub(crate) struct Function {
-    pub(super) name: String,
-    pub(super) flags: Flags,
-    pub(super) library: Arc<Library>,
-    pub(super) pace: Pace,
+pub struct Function {
+    pub(crate) name: String,
+    pub(crate) flags: Flags,
+    pub(crate) library: Arc<Library>,
+    pub(crate) pace: Pace,
 }
 
 /// One version of all libraries.
-pub(crate) struct Catalog {
-    pub(crate) libraries: Libraries,
-    pub(crate) dump: Bytes,
+pub struct Catalog {
+    pub libraries: Libraries,
+    pub dump: Bytes,
     /// The functions of all libraries, by their names in lower case, because FCALL ignores case.
     functions: HashMap<Vec<u8>, Arc<Function>>,
 }
@@ -54,13 +54,14 @@ impl Catalog {
         Ok(Arc::new(Self { libraries, dump, functions }))
     }
 
-    pub(super) fn find(&self, name: &[u8]) -> Option<Arc<Function>> {
+    pub(crate) fn find(&self, name: &[u8]) -> Option<Arc<Function>> {
         self.functions.get(&name.to_ascii_lowercase()).cloned()
     }
 }
 
 #[derive(derive_new::new)]
-pub(crate) struct Functions {
+#[new(visibility = "pub(crate)")]
+pub struct Functions {
     coordinator: Coordinator,
     sandboxes: Arc<Pool>,
     /// The function libraries in memory. It is `None` before the first use, and with one shard also
@@ -73,15 +74,15 @@ pub(crate) struct Functions {
 }
 
 impl Functions {
-    pub(crate) fn cached(&self, name: &[u8]) -> Option<Arc<Function>> {
+    pub fn cached(&self, name: &[u8]) -> Option<Arc<Function>> {
         self.known()?.find(name)
     }
 
-    pub(super) fn known(&self) -> Option<Arc<Catalog>> {
+    pub(crate) fn known(&self) -> Option<Arc<Catalog>> {
         self.catalog.lock().clone()
     }
 
-    pub(crate) async fn catalog(&self) -> Result<Arc<Catalog>, Failure> {
+    pub async fn catalog(&self) -> Result<Arc<Catalog>, Failure> {
         if let Some(catalog) = self.known() {
             return Ok(catalog);
         }
@@ -99,7 +100,7 @@ impl Functions {
     }
 
     /// Has the libraries read again, because a follower may have stored those of its source.
-    pub(crate) async fn reread(&self) {
+    pub async fn reread(&self) {
         if self.refresh().await.is_err() {
             self.catalog.lock().take();
         }
@@ -107,7 +108,7 @@ impl Functions {
 
     /// Reads the stored libraries again and puts them into force, to pick up another frontend's
     /// changes.
-    pub(crate) async fn refresh(&self) -> Result<(), Failure> {
+    pub async fn refresh(&self) -> Result<(), Failure> {
         let _alone = self.changing.enter_in_time().await?;
         self.install(&self.read().await?).await.map(drop)
     }
@@ -122,10 +123,7 @@ impl Functions {
     }
 
     /// Applies `edit` to the stored libraries, again if somebody else changes them meanwhile.
-    pub(crate) async fn change(
-        &self,
-        edit: impl Fn(&mut Libraries) -> Result<(), String>,
-    ) -> Result<(), Failure> {
+    pub async fn change(&self, edit: impl Fn(&mut Libraries) -> Result<(), String>) -> Result<(), Failure> {
         let _alone = self.changing.enter_in_time().await?;
         loop {
             let document = self.read().await?;
@@ -142,7 +140,7 @@ impl Functions {
     }
 
     /// Checks a client's library and finds its functions. Stores nothing.
-    pub(crate) async fn compile(&self, text: &[u8]) -> Result<Library, Failure> {
+    pub async fn compile(&self, text: &[u8]) -> Result<Library, Failure> {
         self.load(Bytes::copy_from_slice(text), LOAD_TIME_MAX).await
     }
 
@@ -191,7 +189,7 @@ impl Host for Loading {
     }
 
     fn log(&mut self, level: LogLevel, text: &[u8]) {
-        host::log(level, text);
+        log(level, text);
     }
 
     fn interrupted(&mut self) -> Option<Stop> {

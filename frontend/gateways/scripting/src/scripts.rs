@@ -12,6 +12,7 @@ use tercet_commands::CommandError;
 use tercet_common::cache::{Cache, Footprint};
 use tercet_common::{Content, Database, Key, KeyFilter, PartitionId, UnixMillis};
 use tercet_coordinator::api::data_of;
+use tercet_coordinator::document::Document;
 use tercet_coordinator::pools::lock_in_time;
 use tercet_coordinator::shards::Shards;
 use tercet_coordinator::{Busy, Change, Coordinator, RowId};
@@ -23,12 +24,11 @@ use tokio::time::Instant;
 
 use super::compile;
 use super::pace::Pace;
-use crate::document::Document;
 
 const PREFIX: &str = "script:";
 /// The name of a stored document to which each SCRIPT FLUSH in a sharded cluster gives a new value, so that other
 /// frontends notice the flush.
-pub(crate) const FLUSH_MARK: &str = "flushed";
+pub const FLUSH_MARK: &str = "flushed";
 const SHA_DIGITS: usize = 40;
 /// The maximum memory, in bytes, of the scripts that are being stored in the background. Each counts with its text
 /// and the approximate size of its task.
@@ -47,12 +47,12 @@ const TOO_MANY: &str =
     "ERR too many scripts are loaded; SCRIPT FLUSH removes them, and EVAL needs no loading";
 
 /// The task that stores an EVAL's script, if the reply has to wait for one.
-pub(crate) type Storing = OptionFuture<JoinHandle<()>>;
+pub type Storing = OptionFuture<JoinHandle<()>>;
 
 /// A script that compiles, and has been stored or is about to be.
-pub(crate) struct Stored {
+pub struct Stored {
     pub(crate) script: Script,
-    pub(super) pace: Pace,
+    pub(crate) pace: Pace,
     /// The value of [`Scripts::flushes`] when the script entered the cache.
     flushes: u64,
     /// Whether the next EVAL need not store the script.
@@ -71,7 +71,7 @@ impl Footprint for Cached {
     }
 }
 
-pub(crate) struct Scripts {
+pub struct Scripts {
     coordinator: Coordinator,
     sandboxes: Arc<Pool>,
     trial_sandboxes: Arc<Pool>,
@@ -93,7 +93,7 @@ fn empty_cache(coordinator: &Coordinator) -> Cache<String, Cached> {
 }
 
 impl Scripts {
-    pub(super) fn new(coordinator: Coordinator, sandboxes: Arc<Pool>, trial_sandboxes: Arc<Pool>) -> Self {
+    pub(crate) fn new(coordinator: Coordinator, sandboxes: Arc<Pool>, trial_sandboxes: Arc<Pool>) -> Self {
         Self {
             cache: Mutex::new(empty_cache(&coordinator)),
             coordinator,
@@ -107,18 +107,14 @@ impl Scripts {
         }
     }
 
-    pub(crate) fn cached_len_and_bytes(&self) -> (usize, usize) {
+    pub fn cached_len_and_bytes(&self) -> (usize, usize) {
         let cache = self.cache.lock();
         (cache.len(), cache.bytes())
     }
 
     /// Compiles a script and puts it into the cache, unless it is there. A permanent one is stored first. Any other must
     /// be passed to [`Self::keep`].
-    pub(crate) async fn add(
-        self: &Arc<Self>,
-        text: Bytes,
-        is_permanent: bool,
-    ) -> Result<Arc<Stored>, Failure> {
+    pub async fn add(self: &Arc<Self>, text: Bytes, is_permanent: bool) -> Result<Arc<Stored>, Failure> {
         let mut script = Script::new(text).map_err(CommandError::text)?;
         if let Some(stored) = self.cached(&script.sha).filter(|stored| !is_permanent || stored.is_permanent())
         {
@@ -151,7 +147,7 @@ impl Scripts {
 
     /// Begins to store the script of an EVAL, unless that has been done. The script runs meanwhile, so that a pipeline
     /// of new scripts shares its commits. If storing fails, the script still runs, and its next EVAL tries again.
-    pub(super) async fn keep(self: &Arc<Self>, stored: &Arc<Stored>) -> Storing {
+    pub(crate) async fn keep(self: &Arc<Self>, stored: &Arc<Stored>) -> Storing {
         if stored.is_kept.load(Ordering::Relaxed) || !self.count_eval(stored) {
             return None.into();
         }
@@ -188,7 +184,7 @@ impl Scripts {
     }
 
     /// Finds a script by its SHA-1, in upper or lower case. A client relies on it, so it becomes permanent if it may.
-    pub(crate) async fn find(&self, sha: &[u8]) -> Result<Option<Arc<Stored>>, Failure> {
+    pub async fn find(&self, sha: &[u8]) -> Result<Option<Arc<Stored>>, Failure> {
         if sha.len() != SHA_DIGITS {
             return Ok(None);
         }
@@ -214,7 +210,7 @@ impl Scripts {
 
     /// Finds a script by its SHA-1 like [`Self::find`], for a command that has entered its shard and must not hold
     /// up the shard's move. It makes the script permanent in the background, and gives up a read if a shard leaves.
-    pub(super) async fn find_fetched(
+    pub(crate) async fn find_fetched(
         self: &Arc<Self>,
         sha: &[u8],
         shards: &Shards,
@@ -264,7 +260,7 @@ impl Scripts {
 
     /// Empties the cache of scripts if a flush `is_certain`, or if the stored [`FLUSH_MARK`] has changed since it
     /// was last read.
-    pub(crate) async fn refresh(&self, is_certain: bool) -> Result<(), Failure> {
+    pub async fn refresh(&self, is_certain: bool) -> Result<(), Failure> {
         let mut known = lock_in_time(self.flushing.write(), Busy::Definitions).await?;
         let mark =
             Document::read(&self.coordinator, Database::SCRIPTS, FLUSH_MARK).await?.bytes.unwrap_or_default();
@@ -276,7 +272,7 @@ impl Scripts {
 
     /// Gives the [`FLUSH_MARK`] a new value, so that frontends that were not told of a flush notice it, and empties
     /// the cache.
-    pub(crate) async fn mark_flush(&self) -> Result<(), Failure> {
+    pub async fn mark_flush(&self) -> Result<(), Failure> {
         let mark = Document::read(&self.coordinator, Database::SCRIPTS, FLUSH_MARK).await?;
         // If another flush comes first, its mark serves both.
         mark.replace(&self.coordinator, rand::random::<u128>().to_string().into()).await?;
@@ -284,7 +280,7 @@ impl Scripts {
     }
 
     /// Empties the cache, and deletes the scripts that this frontend's shards store.
-    pub(crate) async fn flush(&self) -> Result<(), Failure> {
+    pub async fn flush(&self) -> Result<(), Failure> {
         let _alone = lock_in_time(self.flushing.write(), Busy::Definitions).await?;
         self.forget_all();
         let filter = KeyFilter { database: Database::SCRIPTS, prefix: PREFIX.into(), data_type: None };
@@ -299,7 +295,7 @@ impl Scripts {
     }
 
     /// Looks a script up in the cache by a SHA-1 as a client has sent it, which may be in upper case or malformed.
-    pub(super) fn cached_as(&self, sha: &[u8]) -> Option<Arc<Stored>> {
+    pub(crate) fn cached_as(&self, sha: &[u8]) -> Option<Arc<Stored>> {
         self.cached(&str::from_utf8(sha).ok().filter(|sha| sha.len() == SHA_DIGITS)?.to_ascii_lowercase())
     }
 
@@ -346,6 +342,10 @@ impl Scripts {
 }
 
 impl Stored {
+    pub fn sha(&self) -> &str {
+        &self.script.sha
+    }
+
     fn is_permanent(&self) -> bool {
         self.is_permanent.load(Ordering::Relaxed)
     }

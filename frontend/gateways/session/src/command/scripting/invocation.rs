@@ -8,44 +8,18 @@ use tercet_commands::{Args, CodeSource, CommandError, Reply};
 use tercet_common::{Database, Key};
 use tercet_coordinator::Coordinator;
 use tercet_monitoring::activity::ACTIVITY;
+use tercet_runner::Failure;
 use tercet_runner::atomic::Keys;
 use tercet_runner::program::{Halt, Program, Scope};
-use tercet_runner::{Failure, Pending, atomic};
-use tercet_scripts::{Flags, Sandbox, ScriptOutcome, Stop};
-use tercet_table::{Entry, Form};
+use tercet_scripting::{Code, Confinement, Input, Kind, Registration, Storing};
+use tercet_scripts::{ScriptOutcome, Stop};
+use tercet_table::Form;
 
-use super::NO_SANDBOX;
-use super::confinement::Confinement;
-use super::functions::Function;
 use super::host::ScriptHost;
-use super::pace::Pace;
-use super::running::{Kind, Registration};
-use super::scripts::{Stored, Storing};
 use crate::Session;
 use crate::command::SessionContext;
 use crate::gateway::Gateway;
 use crate::growth::{self, refuses_code};
-
-enum Code {
-    Script(Arc<Stored>),
-    Function(Arc<Function>),
-}
-
-impl Code {
-    fn flags(&self) -> Option<Flags> {
-        match self {
-            Self::Script(stored) => stored.script.flags,
-            Self::Function(function) => Some(function.flags),
-        }
-    }
-
-    fn pace(&self) -> &Pace {
-        match self {
-            Self::Script(stored) => &stored.pace,
-            Self::Function(function) => &function.pace,
-        }
-    }
-}
 
 pub(crate) struct Invocation {
     gateway: Arc<Gateway>,
@@ -102,11 +76,10 @@ impl Invocation {
         if self.form.source != CodeSource::Function {
             self.form.split(&self.words)?;
         }
-        let code = find(&self.gateway, self.form.source, &self.words[1]).await?;
-        let storing = match (&code, self.form.source) {
-            (Code::Script(stored), CodeSource::Text) => self.gateway.scripting.scripts.keep(stored).await,
-            _ => None.into(),
-        };
+        let scripting = &self.gateway.scripting;
+        let code = scripting.find(self.form.source, &self.words[1]).await?;
+        let storing =
+            if self.form.source == CodeSource::Text { scripting.keep(&code).await } else { None.into() };
         let keys = self.keys()?;
         if self.shard.is_some() && code.flags().is_some_and(|flags| flags.no_cluster) {
             return Err(
@@ -143,13 +116,8 @@ impl Invocation {
     fn run(&self, code: &Code, scope: &Arc<Scope>, kept: &mut Option<Registration>) -> Result<Reply, Halt> {
         let scripting = &self.gateway.scripting;
         let kind = if self.form.source == CodeSource::Function { Kind::Function } else { Kind::Script };
-        let (sandboxes, registration) = match scope.is_inline() {
-            true => (&*scripting.trial_sandboxes, None),
-            false => (
-                &*scripting.sandboxes,
-                kept.take().or_else(|| Some(scripting.running.enter(kind, self.words.clone()))),
-            ),
-        };
+        let enter = || scripting.running().enter(kind, self.words.clone());
+        let registration = (!scope.is_inline()).then(|| kept.take().unwrap_or_else(enter));
         let is_read_only = self.form.is_read_only || code.flags().is_some_and(|flags| flags.no_writes);
         let mut host = ScriptHost::new(
             self.gateway.clone(),
@@ -166,13 +134,8 @@ impl Invocation {
         host.confinement =
             self.shard.as_deref().map(|shard| Confinement::new(shard.clone(), keys, code.flags()));
         let host = Arc::new(Mutex::new(host));
-        let run = |sandbox: &mut Sandbox| match code {
-            Code::Script(stored) => sandbox.eval(&stored.script, keys, args, self.seed, host.clone()),
-            Code::Function(function) => {
-                sandbox.call(&function.library, &function.name, keys, args, self.seed, host.clone())
-            }
-        };
-        let outcome = sandboxes.lend(run).map_err(|_| CommandError::text(NO_SANDBOX))?;
+        let outcome =
+            scripting.run(code, Input { keys, args, seed: self.seed }, scope.is_inline(), host.clone())?;
         let mut host = host.lock();
         if host.is_dry() {
             *kept = host.registration.take().inspect(Registration::forget_keys);
@@ -186,52 +149,4 @@ impl Invocation {
             ScriptOutcome::Stopped(_) => Err(host.halt.take().unwrap_or(Halt::NeedsThread)),
         }
     }
-}
-
-/// Brings the code of these commands into memory. `None` if it is there.
-///
-/// With several shards this comes before a command enters its shard: the shard that stores the code may
-/// be waiting for that one to close.
-pub(crate) fn fetch<'a>(
-    gateway: &Arc<Gateway>,
-    commands: impl Iterator<Item = (&'a Entry, &'a [Bytes])>,
-) -> Option<Pending> {
-    let (mut shas, mut needs_functions) = (Vec::new(), false);
-    for (entry, words) in commands {
-        match Form::of(entry.spec).map(|form| form.source) {
-            Some(CodeSource::Sha) if gateway.scripting.scripts.cached_as(&words[1]).is_none() => {
-                shas.push(words[1].clone())
-            }
-            Some(CodeSource::Function) => needs_functions = gateway.scripting.functions.known().is_none(),
-            _ => {}
-        }
-    }
-    let gateway = (needs_functions || !shas.is_empty()).then(|| gateway.clone())?;
-    Some(atomic::start(async move {
-        for sha in shas {
-            gateway.scripting.scripts.find(&sha).await?;
-        }
-        if needs_functions {
-            gateway.scripting.functions.catalog().await?;
-        }
-        Ok(Reply::OK)
-    }))
-}
-
-async fn find(gateway: &Gateway, source: CodeSource, word: &Bytes) -> Result<Code, Failure> {
-    let scripting = &gateway.scripting;
-    Ok(match source {
-        CodeSource::Text => Code::Script(scripting.scripts.add(word.clone(), false).await?),
-        CodeSource::Sha => {
-            let script = match gateway.coordinator.shards() {
-                Some(shards) => scripting.scripts.find_fetched(word, shards).await?,
-                None => scripting.scripts.find(word).await?,
-            };
-            Code::Script(script.ok_or(CommandError::text("NOSCRIPT No matching script. Please use EVAL."))?)
-        }
-        CodeSource::Function => {
-            let function = scripting.functions.catalog().await?.find(word);
-            Code::Function(function.ok_or(CommandError::text("ERR Function not found"))?)
-        }
-    })
 }

@@ -9,19 +9,18 @@ use tercet_common::memory::{Headroom, TRANSACTION_KEY_BYTES};
 use tercet_common::{Database, UnixMillis};
 use tercet_runner::Pending;
 use tercet_runner::program::{Halt, Scope};
+use tercet_scripting::{Confinement, Registration};
 use tercet_scripts::{Host, LogLevel, Stop};
 use tercet_table::{Entry, Run, Unresolved};
 
-use super::confinement::Confinement;
-use super::running::Registration;
 use crate::Session;
 use crate::access::client_info;
 use crate::acl::log;
+use crate::command::keyspace::Keyspace;
 use crate::command::table::session_handler;
 use crate::command::{SessionContext, search};
 use crate::gateway::Gateway;
 use crate::growth::{Refusal, check_indexes};
-use crate::keyspace::Keyspace;
 
 /// The maximum total size, in bytes, of the arguments of all writes and messages in one run of a script. They stay
 /// in memory until the run ends.
@@ -29,7 +28,6 @@ const WRITTEN_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// The maximum size of the commands of one run that MONITOR shows, in bytes. They stay in memory until the
 /// run ends.
 const MONITORED_BYTES_MAX: usize = 16 * 1024 * 1024;
-const LOGGED_BYTES_MAX: usize = 4 * 1024;
 
 const UNKNOWN: &str = "ERR Unknown Redis command called from script";
 const NO_MEMORY: &str =
@@ -124,7 +122,7 @@ impl ScriptHost {
     fn check_memory(&mut self) -> Result<(), Halt> {
         let keys = self.scope.draft().keys().len() * TRANSACTION_KEY_BYTES;
         let bytes = (self.lua_bytes + self.written_bytes + keys).saturating_sub(Headroom::SMALL_BYTES);
-        match self.reserved.resize(&self.gateway.scripting.memory, bytes) {
+        match self.reserved.resize(self.gateway.scripting.memory(), bytes) {
             true => Ok(()),
             false => Err(CommandError::fatal(NO_MEMORY).into()),
         }
@@ -208,7 +206,7 @@ impl ScriptHost {
             .within(limits)
             .in_script()
             .in_resp3(self.is_resp3);
-        let coordinator = self.confinement.as_ref().map_or(&gateway.coordinator, |shard| &shard.coordinator);
+        let coordinator = self.confinement.as_ref().map_or(&gateway.coordinator, Confinement::coordinator);
         match (entry.database_operation(), entry.spec.run) {
             (_, Some(Run::Call(parse))) => parse(args).map_or_else(refused, |mut call| scope.call(&mut call)),
             _ if entry.is(Property::SelectsDatabase) => {
@@ -291,7 +289,7 @@ impl Host for ScriptHost {
 
     fn log(&mut self, level: LogLevel, text: &[u8]) {
         if !self.is_dry() {
-            log(level, text);
+            tercet_scripting::log(level, text);
         }
     }
 
@@ -302,14 +300,5 @@ impl Host for ScriptHost {
     fn holds(&mut self, bytes: usize) -> Option<Stop> {
         self.lua_bytes = bytes;
         self.check_memory().err().map(|halt| self.stop(halt))
-    }
-}
-
-pub(super) fn log(level: LogLevel, text: &[u8]) {
-    let text = String::from_utf8_lossy(&text[..text.len().min(LOGGED_BYTES_MAX)]);
-    match level {
-        LogLevel::Debug | LogLevel::Verbose => tracing::debug!(?text, "script log"),
-        LogLevel::Notice => tracing::info!(?text, "script log"),
-        LogLevel::Warning => tracing::warn!(?text, "script log"),
     }
 }

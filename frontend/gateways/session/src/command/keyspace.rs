@@ -15,11 +15,9 @@ use tercet_runner::KEYS_MAX;
 use tercet_runner::program::{Halt, Scope};
 use tercet_table::Run;
 
-use super::command::generic::{flush, swapdb};
-use super::gateway::Gateway;
-
-pub(super) const NO_FLUSH: &str =
-    "ERR with several shards, a flush cannot be part of a transaction or script; send it by itself";
+use super::generic::{flush, swapdb};
+use crate::gateway::Gateway;
+use crate::routing::NO_FLUSH;
 
 /// A database as a running transaction sees it.
 #[derive(Clone, Copy)]
