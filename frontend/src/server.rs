@@ -15,8 +15,8 @@ use tercet_os::fail_stop::{self, vital};
 use tercet_os::net::TcpListener;
 use tercet_os::thread::RuntimeThread;
 use tercet_resp::unix::UnixListener;
-use tercet_session::acl::{SettingDates, Users};
 use tercet_session::clients::Port;
+use tercet_users::{SettingDates, Users};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 

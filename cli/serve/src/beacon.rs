@@ -4,7 +4,7 @@
 //! container's address may lead to another Redis, or to the standby itself. So the process also opens a *beacon*, a port
 //! that answers each connection with a random id. A standby forwards clients only to a host whose beacon gives that id.
 //!
-//! A standby with a password then asks whether the store [covers](tercet_session::acl::Users::cover_password) it. It sends
+//! A standby with a password then asks whether the store [covers](tercet_users::Passwords::cover) it. It sends
 //! the time at which it has read the password, and a salted hash. The answer is one byte, and tells no more than AUTH.
 
 use std::io;
@@ -16,7 +16,7 @@ use futures_util::future::select_ok;
 use futures_util::stream::FuturesUnordered;
 use tercet_common::UnixMillis;
 use tercet_os::net::{TcpListener, TcpStream};
-use tercet_session::acl::PasswordSetting;
+use tercet_users::PasswordSetting;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
@@ -145,7 +145,7 @@ impl Note {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::note::{Environment, HolderSettings};
+    use crate::note::HolderSettings;
 
     const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
@@ -172,13 +172,7 @@ mod tests {
         for (salt, hash, expected) in
             [(salt, "known", true), (salt, "other", false), ([0; 2], "known", false)]
         {
-            let environment = Environment {
-                cluster_id: String::new(),
-                worker_id: String::new(),
-                search_path: String::new(),
-            };
-            let settings =
-                Some(HolderSettings { environment, bytes_max: 0, terms: Default::default(), salt });
+            let settings = Some(HolderSettings { salt, ..HolderSettings::default() });
             let password = PasswordSetting { hash: hash.to_owned(), read_at: UnixMillis(5) };
             let answer = Note { settings, ..note.clone() }.find(Some(&password)).await.unwrap();
             assert_eq!(answer.covers_password, Some(expected));

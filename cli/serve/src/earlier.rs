@@ -5,7 +5,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use tercet_common::UnixMillis;
 use tercet_config::Config;
-use tercet_session::acl::SettingDates;
+use tercet_users::SettingDates;
 use tercet_worker::sole::Position;
 
 use super::predecessors::Predecessors;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tercet_common::UnixMillis;
 use tercet_config::Config;
 use tercet_session::abandonment::{PAUSE_MIN, Pauses};
-use tercet_session::acl::SettingDates;
+use tercet_users::SettingDates;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 

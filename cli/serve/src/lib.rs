@@ -25,7 +25,7 @@ use tercet_config::Config;
 use tercet_frontend::{ClientListeners, Frontend, Incumbent, Succession};
 use tercet_os::thread::RuntimeThread;
 use tercet_session::abandonment::Pauses;
-use tercet_session::acl::SettingDates;
+use tercet_users::SettingDates;
 use tercet_worker::sole::{BYTES_MAX_DEFAULT, Life, Sole, Waiting};
 use tokio::runtime::Handle;
 use tokio::sync::watch;

@@ -2,7 +2,7 @@
 
 use anyhow::Context;
 use redis::cmd;
-use tercet_session::acl::DEFAULT_USER;
+use tercet_users::DEFAULT_USER;
 
 use crate::client::{Client, Refusal, unless_refused};
 use crate::protection::Side;

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 use anyhow::{Context, bail, ensure};
 use redis::{Value, cmd};
-use tercet_session::acl::User;
+use tercet_users::User;
 
 use crate::client::{Client, info_fields, retry};
 use crate::users::{self, Listed, Rules};

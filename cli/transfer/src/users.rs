@@ -6,8 +6,8 @@ use std::collections::{HashMap, HashSet};
 use bytes::Bytes;
 use redis::{Cmd, cmd};
 use tercet_commands::Category;
-use tercet_session::acl::{DEFAULT_USER, User};
 use tercet_session::command::table::TABLE;
+use tercet_users::{DEFAULT_USER, User};
 
 use crate::client::{Client, info_fields};
 
@@ -82,7 +82,7 @@ fn category_in(rule: &[u8]) -> Option<Vec<u8>> {
 
 /// Whether Tercet accepts a rule about a command or a category.
 fn is_known(rule: &[u8]) -> bool {
-    User::with_rules(&[Bytes::copy_from_slice(rule)]).is_ok()
+    User::with_rules(&TABLE, &[Bytes::copy_from_slice(rule)]).is_ok()
 }
 
 impl Dialect {
@@ -128,7 +128,7 @@ impl Dialect {
                 None => args.extend(rules.into_iter().map(Bytes::from)),
             }
         }
-        let user = User::with_rules(&args).map_err(|error| error.to_string())?;
+        let user = User::with_rules(&TABLE, &args).map_err(|error| error.to_string())?;
         Ok(Rules { args, user, left_out })
     }
 

@@ -318,7 +318,7 @@ impl Driver {
 
     fn step(&mut self) {
         let now = self.origin.elapsed();
-        self.follow_verdict();
+        self.follow_fitness();
         self.held.values_mut().for_each(TenureHandle::refresh);
         self.workers = self.survey_workers();
         if let Some(ring) = self.ring.clone() {

@@ -25,7 +25,9 @@ use tercet_rest::api::Api;
 use tercet_ring::RingConfig;
 use tercet_ring::shards::Shard;
 use tercet_runner::{Failure, reaper};
-use tercet_session::command::server::{announce_switch, changed_parameters, restore_parameter};
+use tercet_session::command::server::{
+    announce_switch, apply_kept_parameters, changed_parameters, restore_parameter,
+};
 use tercet_session::command::table::TABLE;
 use tercet_session::gateway::Gateway;
 use tercet_session::neighbours;
@@ -159,7 +161,7 @@ impl Gateways {
         // With several shards, clients may have been here first.
         let own: Vec<_> = changed_parameters(&self.resp).map(|(name, _)| name).collect();
         let is_newer = |name: &String| {
-            !self.resp.users.kept.decides(name)
+            !self.resp.users.kept().decides(name)
                 && (self.resp.coordinator.shards().is_none() || !own.contains(name))
         };
         for (name, value) in handover_state.parameters.iter().filter(|(name, _)| is_newer(name)) {
@@ -210,7 +212,10 @@ impl Instance {
         let coordinator = coordinator.with_pools(config.pools);
         let gateway = Arc::new(Gateway::new(config.clone(), coordinator, &TABLE, config.resp_listen.port()));
         gateway.users.begin(shared.config.clone(), shared.dates.clone());
-        let _neighbours = AbortOnDropHandle::new(tokio::spawn(vital(neighbours::run(gateway.clone()))));
+        let _neighbours = AbortOnDropHandle::new(tokio::spawn(vital(neighbours::run(
+            gateway.clone(),
+            apply_kept_parameters,
+        ))));
         let gateways = Gateways::new(gateway, prometheus);
         gateways.spawn(gateways.resp.users.clone().follow_password());
         shared.own.send_replace(Some(gateways.clone()));
@@ -260,7 +265,7 @@ impl Instance {
         // Lettuce takes a replica at offset 0 for one that has no data yet.
         gateway.hub().replication_offset().raise_to(1);
         handover_state.iter().for_each(|handover_state| self.gateways.inherit(handover_state));
-        gateway.apply_kept_parameters();
+        apply_kept_parameters(&gateway);
         self.gateways.spawn(keep_running("evicting keys", gateway.coordinator.clone(), eviction::run));
         self.gateways.spawn(keep_running(
             "deleting expired fields",

@@ -9,28 +9,29 @@ use std::sync::Arc;
 use tercet_common::UnixMillis;
 use tercet_config::{Config, LeftOut};
 use tercet_proto::frontends::{Phase, Report};
-use tercet_session::kept::Verdict;
+use tercet_session::command::server::apply_kept_parameters;
+use tercet_users::kept::Fitness;
 
 use super::terms::{Standing, Terms, covers_password};
 use super::{Driver, settings};
 
 impl Driver {
-    /// Carries out the gateways' verdict, if they have one.
-    pub(super) fn follow_verdict(&mut self) {
+    /// Acts on the comparison of the gateways' settings, once that has been made.
+    pub(super) fn follow_fitness(&mut self) {
         let gateway = self.instance.gateways.resp.clone();
-        match gateway.users.kept.verdict() {
+        match gateway.users.kept().fitness() {
             None => {}
-            Some(Verdict::Fits) => {
+            Some(Fitness::Fits) => {
                 self.has_compared = true;
-                gateway.apply_kept_parameters();
+                apply_kept_parameters(&gateway);
             }
-            Some(Verdict::Needs(config)) => {
+            Some(Fitness::Needs(config)) => {
                 self.take_over(config);
                 // No client has been served, so the tenures can end as if the process had been restarted.
                 self.held.clear();
                 self.renew((!self.is_sharded() && !self.is_stopping).then_some(self.me));
             }
-            Some(Verdict::Refused(left_out)) => self.refuse(left_out),
+            Some(Fitness::Refused(left_out)) => self.refuse(left_out),
         }
     }
 
@@ -57,7 +58,7 @@ impl Driver {
     /// Tells the gateway the settings of all frontends, for CONFIG SET.
     pub(super) fn note_reported_settings(&self) {
         let reported = self.placement.frontends.iter().flat_map(settings::listed_in).collect();
-        self.instance.gateways.resp.users.kept.note_reported(reported);
+        self.instance.gateways.resp.users.kept().note_reported(reported);
     }
 
     /// Gives the next gateways this configuration.

@@ -157,7 +157,7 @@ impl Task {
         let archive = tasks.spawn(vital(async move {
             shard.recovered().await;
             // With other settings, the shipper would drop changes that the archive or a second site still needs.
-            users.kept.until_fit().await;
+            users.kept().until_fit().await;
             archive.await;
         }));
         tokio::select! {

@@ -14,7 +14,8 @@ use tercet_common::{Database, UnixMillis};
 use tercet_coordinator::snapshot::media_types::{self, described_key};
 use tercet_core::transactions::names;
 use tercet_formats::{Entry, Record};
-use tercet_session::acl::stored_lines;
+use tercet_session::command::table::TABLE;
+use tercet_users::stored_lines;
 
 use super::{coverage, moment, open};
 use crate::client::Client;
@@ -92,7 +93,7 @@ pub(crate) fn run(
     eprintln!("restoring {}", timestamp(moment));
     let mut replay = runtime.block_on(replay(&catalog, moment, selection))?;
     let users = match replay.users()? {
-        Some(stored) => stored.value.ok().and_then(|value| stored_lines(&value.encode())),
+        Some(stored) => stored.value.ok().and_then(|value| stored_lines(&TABLE, &value.encode())),
         None => Some(Vec::new()),
     };
     ensure!(
@@ -196,7 +197,7 @@ fn load(
             Err(error) => loader.refuse("the list of functions", error),
         },
         Database::TRANSACTIONS if key == names::indexes() => loader.indexes(&bytes),
-        Database::SHARED if key == names::users() => match stored_lines(&bytes) {
+        Database::SHARED if key == names::users() => match stored_lines(&TABLE, &bytes) {
             Some(lines) => loader.users(lines.iter().map(Vec::as_slice))?,
             None => loader.refuse("the list of users", Damaged),
         },

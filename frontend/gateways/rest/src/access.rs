@@ -17,7 +17,7 @@ use bytes::Bytes;
 use http::{HeaderMap, Method, Request, header};
 use tercet_config::Config;
 use tercet_coordinator::{Loading, OpError};
-use tercet_session::acl::{Account, DEFAULT_USER, Users};
+use tercet_users::{Account, DEFAULT_USER, Users};
 
 use super::api::{Certified, Forwarded, OtherUser};
 use super::caller::{CLIENT_INFO, Identity};
@@ -60,7 +60,7 @@ impl Access {
     pub(super) fn admit<B>(&self, endpoint: Endpoint, request: &Request<B>) -> Result<Identity, Problem> {
         let (method, headers) = (request.method(), request.headers());
         if endpoint.is_open() {
-            return Ok(Identity { account: self.users.default.clone(), is_provisional: true });
+            return Ok(Identity { account: self.users.default_account().clone(), is_provisional: true });
         }
         let is_provisional = !self.users.is_loaded();
         if is_provisional && !is_diagnostic(endpoint) {
@@ -129,7 +129,7 @@ impl Access {
             // An unknown name is not logged, because it may be the start of a mistyped password.
             let name = named.map(|(name, _)| name).filter(|name| self.users.get(name).is_some());
             let name = name.unwrap_or(DEFAULT_USER);
-            self.users.log.login_failed(name, CLIENT_INFO.to_owned());
+            self.users.log().login_failed(name, CLIENT_INFO.to_owned());
         }
         login
     }
@@ -260,13 +260,14 @@ mod tests {
     use tercet_config::{CertifiedNames, NameField, Secret};
     use tercet_coordinator::Coordinator;
     use tercet_coordinator::memory::MemoryEngine;
+    use tercet_session::command::table::TABLE;
 
     use super::*;
 
     fn access(password: Option<&str>, ip: &str) -> Access {
         let rest_listen = (ip.parse::<IpAddr>().unwrap(), 0).into();
         let config = Config { password: password.map(Secret::new), rest_listen, ..Config::new(Vec::new()) };
-        let users = Users::new(&config, Coordinator::new(MemoryEngine::new()));
+        let users = Users::new(&config, Coordinator::new(MemoryEngine::new()), &TABLE);
         users.assume_none_are_stored();
         Access::new(&config, Arc::new(users))
     }
@@ -314,7 +315,7 @@ mod tests {
         let start = |certificate_user, password: Option<&str>| {
             let config =
                 Config { certificate_user, password: password.map(Secret::new), ..Config::new(Vec::new()) };
-            Access::new(&config, Arc::new(Users::new(&config, Coordinator::new(MemoryEngine::new()))))
+            Access::new(&config, Arc::new(Users::new(&config, Coordinator::new(MemoryEngine::new()), &TABLE)))
         };
         let post = |access: &Access, name: &str, (header, value)| {
             let names =

@@ -17,10 +17,10 @@ use tercet_coordinator::receipts::CommandId;
 use tercet_coordinator::shards::ShardGuard;
 use tercet_coordinator::{Coordinator, Loading, OpError};
 use tercet_messaging::inbox::Viewer;
-use tercet_session::acl::{Account, Denial, log};
 use tercet_session::clients::Peer;
 use tercet_session::dispatch::Permit;
 use tercet_session::exchange::Exchange;
+use tercet_users::{Account, Denial, log};
 use tokio::sync::Semaphore;
 
 use super::App;
@@ -228,7 +228,7 @@ impl Caller {
             return OpError::Loading(Loading::Users).into();
         }
         let user = &self.identity.account.name;
-        self.app.gateway.users.log.denied(denial, log::Context::TopLevel, user, CLIENT_INFO.to_owned());
+        self.app.gateway.users.log().denied(denial, log::Context::TopLevel, user, CLIENT_INFO.to_owned());
         Problem::new(Kind::Forbidden, denial.detailed(user))
     }
 }

@@ -156,7 +156,7 @@ pub(super) async fn readyz(State(app): State<Arc<App>>, target: Uri) -> Response
         readiness.ready |= (reaches_keys || redirects) && app.gateway.users.is_loaded();
         readiness.reasons.retain(|_| !(redirects && readiness.ready));
     }
-    if readiness.ready && !app.gateway.users.kept.fit() {
+    if readiness.ready && !app.gateway.users.kept().fit() {
         readiness.ready = false;
         readiness.reasons.push("the frontend has yet to compare its settings with the cluster's".to_owned());
     }

@@ -13,9 +13,9 @@ use axum::routing::{MethodRouter, delete, get, post, put};
 use http::{HeaderValue, header};
 use tercet_coordinator::shards::ShardGuard;
 use tercet_coordinator::{Loading, OpError};
-use tercet_session::acl::DIAGNOSTIC_WAIT;
 use tercet_session::freshness::{CHECK_AGE_MAX, Cached};
 use tercet_session::gateway::Gateway;
+use tercet_users::DIAGNOSTIC_WAIT;
 
 use super::access::is_diagnostic;
 use super::observe::{Endpoint, RequestOutcome};

@@ -10,9 +10,10 @@ use tercet_commands::{Call, CommandError, Flag, Property};
 use tercet_common::Database;
 use tercet_coordinator::{Loading, OpError};
 use tercet_messaging::channels::Kind;
-use tercet_messaging::inbox::{ReadRights, Viewer};
+use tercet_messaging::inbox::Viewer;
 use tercet_runner::Failure;
 use tercet_table::Entry;
+use tercet_users::{Account, Denial, log};
 
 use super::clients::Client;
 use super::command::connection::describe_client;
@@ -20,7 +21,6 @@ use super::freshness::{Cached, Confirmation, Demand, uses_functions};
 use super::gateway::Gateway;
 use super::routing::commands_of;
 use super::{Session, discovery};
-use crate::acl::{Account, Denial, log};
 
 const LOADING: Failure = Failure::Op(OpError::Loading(Loading::Users));
 
@@ -34,16 +34,6 @@ pub struct Provisional {
     /// The check for [`Session::poll_certificate`], which has no command to keep it.
     confirmation: Confirmation,
     loading: Option<BoxFuture<'static, Result<(), Failure>>>,
-}
-
-impl ReadRights for Account {
-    fn may_read(&self, database: Option<Database>, key: &[u8]) -> bool {
-        self.is_unrestricted() || self.user().may_read(database, key)
-    }
-
-    fn may_read_all(&self, database: Option<Database>) -> bool {
-        self.is_unrestricted() || self.user().may_read_all(database)
-    }
 }
 
 impl Session {
@@ -68,7 +58,7 @@ impl Session {
             if !gateway.users.is_loaded() {
                 return Err(CommandError::text(LOADING.line()));
             }
-            gateway.users.log.login_failed(name, client_info(gateway, &self.client));
+            gateway.users.log().login_failed(name, client_info(gateway, &self.client));
             return Err(CommandError::text("WRONGPASS invalid username-password pair or user is disabled."));
         };
         if let Some(provisional) = &mut self.provisional {
@@ -86,7 +76,7 @@ impl Session {
             .then(|| Box::new(Provisional { awaits_certificate, ..Provisional::default() }));
         let is_open =
             !gateway.demands_password() && gateway.protected_mode_refusal(&self.client.peer).is_none();
-        self.act_as(gateway.users.default.clone(), is_open);
+        self.act_as(gateway.users.default_account().clone(), is_open);
         self.unconfirmed_since = (self.authenticated && gateway.freshness.is_shared()).then(Instant::now);
     }
 
@@ -275,7 +265,12 @@ impl Session {
         context: log::Context,
     ) -> Result<(), Denial> {
         self.account.check(entry, words, self.next_database()).inspect_err(|denial| {
-            gateway.users.log.denied(denial, context, &self.account.name, client_info(gateway, &self.client));
+            gateway.users.log().denied(
+                denial,
+                context,
+                &self.account.name,
+                client_info(gateway, &self.client),
+            );
         })
     }
 }

@@ -18,9 +18,8 @@ use tercet_hub::ledger::{Holding, Kind, Ledger};
 use tercet_messaging::inbox::Inbox;
 use tercet_runner::Failure;
 use tercet_table::Entry;
+use tercet_users::DEFAULT_USER;
 use tokio::sync::{Notify, oneshot};
-
-use crate::acl::DEFAULT_USER;
 
 /// The TCP keepalive time of clients' connections, which is the default of Redis's `tcp-keepalive`.
 pub const KEEPALIVE: Duration = Duration::from_secs(300);

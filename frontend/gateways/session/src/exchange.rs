@@ -17,10 +17,10 @@ use tercet_coordinator::shards::ShardGuard;
 use tercet_messaging::inbox::Push;
 use tercet_runner::Failure;
 use tercet_table::Entry;
+use tercet_users::Account;
 use tokio::time::Sleep;
 
 use super::Session;
-use super::acl::Account;
 use super::blocked::Interrupted;
 use super::clients::{Peer, Registration, Unblock};
 use super::dispatch::{Command, Dispatcher, Permit};

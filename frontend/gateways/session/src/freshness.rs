@@ -10,15 +10,15 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use tercet_commands::{CodeSource, Flag, Property, Reply};
 use tercet_common::{Ballot, Database};
+use tercet_coordinator::document::Document;
 use tercet_coordinator::{Loading, OpError};
 use tercet_core::transactions::names;
 use tercet_runner::{Failure, Pending, atomic};
 use tercet_table::Entry;
+use tercet_users::DIAGNOSTIC_WAIT;
 
 use super::access::disconnect_revoked;
-use super::acl::DIAGNOSTIC_WAIT;
 use super::gateway::Gateway;
-use crate::document::Document;
 
 /// How long one check of the stored users or functions remains valid for commands without keys.
 pub const CHECK_AGE_MAX: Duration = Duration::from_millis(20);

@@ -17,6 +17,7 @@ use tercet_indexes::Indexes;
 use tercet_monitoring::symptom::Symptom;
 use tercet_scripting::Scripting;
 use tercet_table::CommandTable;
+use tercet_users::{DEFAULT_USER, Users};
 
 use super::clients::{Clients, Peer};
 use super::dispatch::Stall;
@@ -29,7 +30,6 @@ use super::resharding::Orders;
 use super::saving::Saving;
 use super::slowlog::Slowlog;
 use super::stats::Stats;
-use crate::acl::{DEFAULT_USER, Users};
 
 /// The Redis release whose commands and texts are followed, as INFO and HELLO name it.
 pub const REDIS_VERSION: &str = "7.2.4";
@@ -107,7 +107,7 @@ impl Gateway {
             limit.policy = config.eviction_policy;
         });
         Self {
-            users: Arc::new(Users::new(&config, coordinator.clone())),
+            users: Arc::new(Users::new(&config, coordinator.clone(), table)),
             scripting: Scripting::new(&coordinator, &config.memory),
             saving: Saving::new(config.snapshot_dir.as_deref().filter(|_| coordinator.shards().is_none())),
             clients: Arc::new(Clients::new(coordinator.hub().clone())),

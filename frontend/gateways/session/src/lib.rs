@@ -9,13 +9,11 @@
 
 pub mod abandonment;
 pub mod access;
-pub mod acl;
 pub mod blocked;
 pub mod clients;
 pub mod command;
 pub mod discovery;
 pub mod dispatch;
-mod earlier;
 pub mod encode;
 pub mod exchange;
 pub mod failover;
@@ -23,7 +21,6 @@ pub mod freshness;
 pub mod gateway;
 mod growth;
 mod health;
-pub mod kept;
 pub mod latency;
 mod monitor;
 pub mod multi;
@@ -43,5 +40,4 @@ pub mod stats;
 mod traced;
 
 pub use state::{ReplyMode, Session, SyncOptions, Version};
-use tercet_coordinator::document;
 pub use tercet_scripting::check_library;

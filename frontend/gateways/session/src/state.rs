@@ -12,6 +12,7 @@ use tercet_messaging::inbox::Push;
 use tercet_messaging::tracking::Mode;
 use tercet_runner::Sequence;
 use tercet_table::{Entry, keys_of};
+use tercet_users::Account;
 use tokio::sync::mpsc;
 
 use super::access::Provisional;
@@ -20,7 +21,6 @@ use super::clients::{Client, Labels};
 use super::gateway::Gateway;
 use super::multi::{Queue, Queued, Watching};
 use super::routing::client_hints::ClientHints;
-use crate::acl::Account;
 
 /// The protocol version that HELLO chose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -128,7 +128,7 @@ pub struct Session {
 
 impl Session {
     pub fn new(client: Arc<Client>, gateway: &Gateway) -> Self {
-        let mut session = Self::of(client, gateway.users.default.clone(), false);
+        let mut session = Self::of(client, gateway.users.default_account().clone(), false);
         session.log_out(gateway);
         session
     }

@@ -17,12 +17,12 @@ use tercet_runner::batch::QueuedCommand;
 use tercet_runner::program::Program;
 use tercet_runner::{Failure, Pending, atomic};
 use tercet_search::{Request, errors};
+use tercet_users::{Account, Rights, log};
 use tokio::time::{Instant, sleep};
 
 use super::table::Entry;
 use super::{Handler, SessionContext, Spec};
 use crate::access::client_info;
-use crate::acl::{self, Rights, log};
 use crate::gateway::Gateway;
 use crate::{Session, routing};
 
@@ -323,7 +323,7 @@ pub(crate) fn parse(
 
 struct Caller {
     gateway: Arc<Gateway>,
-    account: Arc<acl::Account>,
+    account: Arc<Account>,
     client: Arc<crate::clients::Client>,
     is_resp3: bool,
     entry: &'static Entry,
@@ -341,10 +341,10 @@ impl Client for Caller {
 
     fn permit(&self, prefixes: &[Bytes]) -> Result<(), CommandError> {
         let Self { gateway, account, client, .. } = self;
-        let request = acl::Request::of_prefixes(self.entry, &self.words, prefixes, self.rights);
+        let request = tercet_users::Request::of_prefixes(self.entry, &self.words, prefixes, self.rights);
         let checked = account.user().check(&request);
         checked.map_err(|denial| {
-            let log = self.own_log.as_deref().unwrap_or(&gateway.users.log);
+            let log = self.own_log.as_deref().unwrap_or(gateway.users.log());
             log.denied(&denial, self.context, &account.name, client_info(gateway, client));
             denial.error(&account.name)
         })

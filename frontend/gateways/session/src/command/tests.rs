@@ -4,7 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use tercet_commands::DatabaseOperation::{Count, Flush, FlushAll, List, Page, Sample, Swap};
-use tercet_commands::Property;
+use tercet_commands::{Category, Property};
+use tercet_users::is_missing;
 
 use super::table::TABLE;
 
@@ -88,5 +89,15 @@ fn properties_that_steer_sessions_and_access_belong_to_the_intended_commands() {
         let mut names: Vec<_> = entries.map(|entry| entry.name).collect();
         names.sort_unstable();
         assert_eq!(names.join(" "), expected, "{property:?}");
+    }
+}
+
+#[test]
+fn no_command_or_category_counts_as_missing_in_the_rules_of_users() {
+    for entry in TABLE.entries() {
+        assert!(!is_missing(entry.name.as_bytes()), "{}", entry.name);
+    }
+    for name in <Category as strum::VariantNames>::VARIANTS {
+        assert!(!is_missing(format!("@{name}").as_bytes()), "{name}");
     }
 }

@@ -11,6 +11,7 @@ use futures_util::future::{join_all, try_join_all};
 use tercet_commands::CommandError;
 use tercet_common::Database;
 use tercet_coordinator::OpError;
+use tercet_coordinator::document::Document;
 use tercet_coordinator::shards::{Neighbour, ShardMap, ShardOwner, Shards};
 use tercet_core::transactions::names::Names;
 use tercet_proto::frontends::{self as wire, RefreshRequest, Stale};
@@ -21,7 +22,6 @@ use tercet_scripting::FLUSH_MARK;
 use tokio::time::{sleep, timeout, timeout_at};
 use tonic::Status;
 
-use crate::document::Document;
 use crate::freshness::{CHECK_AGE_MAX, Cached};
 use crate::gateway::Gateway;
 
@@ -30,13 +30,13 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// Checks the users now and then, so that revoked clients are disconnected although they send nothing. With several
 /// shards it also reads the values that CONFIG SET has stored at other frontends.
-pub(super) async fn keep_users_current(gateway: &Arc<Gateway>) {
+pub(super) async fn keep_users_current(gateway: &Arc<Gateway>, apply_parameters: fn(&Gateway)) {
     loop {
         tercet_os::beat::sleep(CHECK_INTERVAL).await;
         if gateway.users.is_loaded() {
             let _ = gateway.confirm(Cached::Users, Instant::now()).await;
-            if gateway.coordinator.shards().is_some() && gateway.users.kept.refresh().await.is_ok() {
-                gateway.apply_kept_parameters();
+            if gateway.coordinator.shards().is_some() && gateway.users.kept().refresh().await.is_ok() {
+                apply_parameters(gateway);
             }
         }
     }

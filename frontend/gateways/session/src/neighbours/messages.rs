@@ -10,9 +10,9 @@ use tercet_coordinator::shards::{Neighbour, Shards};
 use tercet_hub::Hub;
 use tercet_messaging::outboxes::Outbox;
 use tercet_proto::frontends::{PublishRequest, Published};
+use tercet_users::Users;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::acl::Users;
 use crate::gateway::Gateway;
 
 const RETRY_AFTER: Duration = Duration::from_millis(50);

@@ -2,9 +2,9 @@
 
 use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Syntax, Tips};
 use tercet_runner::Pending;
+use tercet_users::DEFAULT_USER;
 
 use super::ROW;
-use crate::acl::DEFAULT_USER;
 use crate::command::{Handler, SessionContext, Spec};
 
 pub(super) static AUTH: Spec = Spec {
@@ -36,7 +36,9 @@ fn run(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Comm
     let first = args.next_bytes()?;
     let users = &context.gateway.users;
     let (name, password) = match args.is_empty() {
-        true if users.is_loaded() && users.default.user().takes_any_password => return Err(NO_PASSWORD_SET),
+        true if users.is_loaded() && users.default_account().user().takes_any_password => {
+            return Err(NO_PASSWORD_SET);
+        }
         true => (DEFAULT_USER.into(), first),
         false => (first, args.next_bytes()?),
     };

@@ -12,10 +12,10 @@ use tercet_runner::program::{Halt, Scope};
 use tercet_scripting::{Confinement, Registration};
 use tercet_scripts::{Host, LogLevel, Stop};
 use tercet_table::{Entry, Run, Unresolved};
+use tercet_users::log;
 
 use crate::Session;
 use crate::access::client_info;
-use crate::acl::log;
 use crate::command::keyspace::Keyspace;
 use crate::command::table::session_handler;
 use crate::command::{SessionContext, search};
@@ -86,9 +86,9 @@ impl ScriptHost {
     /// The log of this run's denials. They reach the ACL log only if it is the script's last run.
     fn denials(&mut self) -> Arc<log::Log> {
         let begin = || {
-            let denials = Arc::new(self.gateway.users.log.fork());
+            let denials = Arc::new(self.gateway.users.log().fork());
             let (gateway, fork) = (self.gateway.clone(), denials.clone());
-            self.scope.draft().defer(move || gateway.users.log.merge(&fork));
+            self.scope.draft().defer(move || gateway.users.log().merge(&fork));
             denials
         };
         self.denials.get_or_insert_with(begin).clone()

@@ -1,4 +1,4 @@
-//! ACL and its subcommands. The rules themselves are in [`crate::acl`].
+//! ACL and its subcommands. The rules themselves are in [`tercet_users`].
 
 use bytes::Bytes;
 use strum::VariantNames;
@@ -8,11 +8,12 @@ use tercet_commands::{
 };
 use tercet_runner::{Pending, atomic};
 use tercet_table::Unresolved;
+use tercet_users::{DEFAULT_USER, Directory, is_word};
 
 use super::ROW;
 use crate::access::disconnect_revoked;
-use crate::acl::{DEFAULT_USER, Directory, is_word};
 use crate::command::help::HELP;
+use crate::command::table::TABLE;
 use crate::command::{Handler, SessionContext, Spec};
 use crate::freshness::Cached;
 use crate::neighbours::documents::enforce;
@@ -260,7 +261,7 @@ fn load(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandErr
 }
 
 fn log(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
-    let log = &context.gateway.users.log;
+    let log = context.gateway.users.log();
     let count = match args.len() {
         0 => LOG_COUNT_DEFAULT,
         1 if args.take_keyword("RESET") => {
@@ -283,7 +284,7 @@ fn setuser(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, 
         return Err(CommandError::text("ERR Usernames can't contain spaces or null characters"));
     }
     change(context, [name.clone()], move |users| {
-        users.entry(name).or_default().apply_all(&rules).map(|()| Reply::OK)
+        users.entry(name).or_default().apply_all(&TABLE, &rules).map(|()| Reply::OK)
     })
 }
 

@@ -24,7 +24,7 @@ mod wait;
 
 use tercet_commands::Flag;
 
-pub use self::config::{changed_parameters, restore_parameter};
+pub use self::config::{apply_kept_parameters, changed_parameters, restore_parameter};
 pub use self::sentinel::events::{announce_switch, update_frontends};
 use super::Spec;
 

@@ -15,10 +15,10 @@ use tercet_runner::batch::{self, QueuedCommand, Start};
 use tercet_runner::program::{Program, Scope};
 use tercet_runner::watch::Watched;
 use tercet_table::{Entry, Form, Run};
+use tercet_users::log;
 
 use super::MULTI;
 use super::effect::{Effect, check_atomic};
-use crate::acl::log;
 use crate::command::keyspace::Keyspace;
 use crate::command::scripting::invocation::Invocation;
 use crate::command::table::session_handler;

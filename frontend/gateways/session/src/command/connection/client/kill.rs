@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use tercet_commands::{Args, CommandError, Keys, Property, Reply, Syntax, Tips, quoted};
 use tercet_runner::Pending;
+use tercet_users::Users;
 
 use super::super::ROW;
 use super::ADMIN;
 use super::list::ClientType;
-use crate::acl::Users;
 use crate::clients::Client;
 use crate::command::{Handler, SessionContext, Spec};
 

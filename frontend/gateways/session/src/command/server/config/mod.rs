@@ -1,5 +1,6 @@
 //! CONFIG and its subcommands.
 
+mod kept;
 mod parameters;
 mod syntax;
 
@@ -14,6 +15,7 @@ use tercet_commands::{
 use tercet_runner::{Pending, atomic};
 use tokio::time::timeout;
 
+pub use self::kept::apply_kept_parameters;
 use self::parameters::{PARAMETERS, Parameter, Set};
 use super::ROW;
 use crate::command::help::HELP;
@@ -181,9 +183,10 @@ fn set(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Comm
         let limit = gateway.hub().size_limit();
         let before = limit.settings();
         let named = Vec::from_iter(changes.iter().map(|(parameter, value)| (parameter.name, value.as_str())));
-        gateway.users.kept.store_parameters(&named).await?;
-        gateway.apply_kept_parameters();
-        for (parameter, value) in changes.into_iter().filter(|(it, _)| !gateway.users.kept.decides(it.name)) {
+        gateway.users.kept().store_parameters(&named).await?;
+        apply_kept_parameters(gateway);
+        for (parameter, value) in changes.into_iter().filter(|(it, _)| !gateway.users.kept().decides(it.name))
+        {
             parameter.apply(&gateway, value);
         }
         if limit.is_set() && limit.settings() != before {
@@ -222,7 +225,7 @@ fn failed(parameter: &Parameter, reason: &str) -> CommandError {
 
 fn reset_stat(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
     context.gateway.stats.clear();
-    context.gateway.users.log.clear_totals();
+    context.gateway.users.log().clear_totals();
     context.gateway.hub().size_limit().evicted_keys.store(0, Ordering::Relaxed);
     Ok(Pending::Ready(Reply::OK))
 }

@@ -112,9 +112,9 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     fixed("acl-pubsub-default", |_| "resetchannels".to_owned()),
     live(
         "acllog-max-len",
-        |g| g.users.log.len_max.load(Relaxed).to_string(),
+        |g| g.users.log().len_max().to_string(),
         Integer(0, 100_000),
-        |g, value| g.users.log.len_max.store(parsed(value), Relaxed),
+        |g, value| g.users.log().set_len_max(parsed(value)),
     ),
     remembered("active-expire-effort", "1", Integer(1, 10)),
     remembered("activedefrag", "no", YesNo),

@@ -262,7 +262,7 @@ fn stats(facts: &Facts<'_>, out: &mut String) {
         ("tls_cert", "tls-cert"),
         ("db", "database"),
     ] {
-        field(out, &format!("acl_access_denied_{name}"), facts.gateway.users.log.total(reason));
+        field(out, &format!("acl_access_denied_{name}"), facts.gateway.users.log().total(reason));
     }
     let syncs = facts.gateway.source.overview();
     field(out, "sync_full", syncs.snapshots);

@@ -13,20 +13,20 @@ use super::{Denial, RuleError};
 
 /// The databases that a selector allows.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Databases {
+pub(crate) enum Databases {
     All,
     Only(BTreeSet<i64>),
 }
 
 /// The databases on which one call works.
-pub(super) enum Needed {
+pub(crate) enum Needed {
     All,
     Numbers(SmallVec<i64, 2>),
 }
 
 impl Databases {
     /// Parses the numbers behind `db=`. They need not exist, since the setting `databases` may grow.
-    pub(super) fn parse(list: &[u8]) -> Result<Self, RuleError> {
+    pub(crate) fn parse(list: &[u8]) -> Result<Self, RuleError> {
         let number = |text: &[u8]| {
             let number = str::from_utf8(text).ok().and_then(|text| text.parse::<i64>().ok());
             let is_in_range = |number: &i64| (0..=i32::MAX.into()).contains(number);
@@ -36,13 +36,13 @@ impl Databases {
     }
 
     /// Returns the rule that gives a new selector these databases. It has all of them without one.
-    pub(super) fn rule(&self) -> Option<Vec<u8>> {
+    pub(crate) fn rule(&self) -> Option<Vec<u8>> {
         let Self::Only(numbers) = self else { return None };
         let list = Vec::from_iter(numbers.iter().map(i64::to_string)).join(",");
         Some(if list.is_empty() { b"resetdbs".to_vec() } else { format!("db={list}").into() })
     }
 
-    pub(super) fn check(&self, needed: &Needed) -> Result<(), Denial> {
+    pub(crate) fn check(&self, needed: &Needed) -> Result<(), Denial> {
         let missing = match (self, needed) {
             (Self::All, _) => None,
             (Self::Only(_), Needed::All) => Some("*".to_owned()),
@@ -57,7 +57,7 @@ impl Databases {
 impl Needed {
     /// Finds the databases of a call with these arguments, from a client that has `selected` one. A malformed number
     /// needs no permission, since the command refuses it.
-    pub(super) fn of(entry: &Entry, args: &[Bytes], has_keys: bool, selected: Database) -> Self {
+    pub(crate) fn of(entry: &Entry, args: &[Bytes], has_keys: bool, selected: Database) -> Self {
         let operation = entry.database_operation();
         if operation == Some(FlushAll)
             || entry.is(Property::ReadsAllKeys)

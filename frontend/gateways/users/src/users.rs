@@ -10,18 +10,19 @@ use parking_lot::{RwLock, RwLockReadGuard};
 use tercet_commands::CommandError;
 use tercet_common::{Database, UnixMillis};
 use tercet_config::{CertifiedNames, Config, NameField};
+use tercet_coordinator::document::Document;
 use tercet_coordinator::pools::Pool;
 use tercet_coordinator::{Busy, Coordinator, Loading, OpError};
 use tercet_core::transactions::names;
+use tercet_messaging::inbox::ReadRights;
 use tercet_runner::Failure;
-use tercet_table::Entry;
+use tercet_table::{CommandTable, Entry};
 
 use super::excerpt::{Names, Sections};
 use super::format::{self, Directory, Stored};
 use super::log::Log;
 use super::user::hash;
 use super::{DEFAULT_USER, Denial, PasswordSetting, Request, SettingDates, User};
-use crate::document::Document;
 use crate::kept::KeptSettings;
 
 /// How long a diagnostic request waits for the stored users.
@@ -58,14 +59,26 @@ impl Account {
         self.user.read()
     }
 
+    #[inline]
     pub fn is_unrestricted(&self) -> bool {
         self.is_unrestricted.load(Ordering::Acquire)
     }
 
     /// Checks that this account's user may run the command `entry` with these words while `database` is
     /// selected, including its keys and channels.
+    #[inline]
     pub fn check(&self, entry: &Entry, words: &[Bytes], database: Database) -> Result<(), Denial> {
         if self.is_unrestricted() { Ok(()) } else { self.user().check(&Request::new(entry, words, database)) }
+    }
+}
+
+impl ReadRights for Account {
+    fn may_read(&self, database: Option<Database>, key: &[u8]) -> bool {
+        self.is_unrestricted() || self.user().may_read(database, key)
+    }
+
+    fn may_read_all(&self, database: Option<Database>) -> bool {
+        self.is_unrestricted() || self.user().may_read_all(database)
     }
 }
 
@@ -74,6 +87,8 @@ impl Account {
 /// Until [`Self::load`] has succeeded there is only `default`, as the `password` setting makes it.
 /// The stored one may be stricter, so gateways must serve nothing but diagnostics until then.
 pub struct Users {
+    /// The commands that rules can name.
+    table: &'static CommandTable,
     coordinator: Coordinator,
     /// The source of the `password` setting, which changes with its file.
     dates: RwLock<SettingDates>,
@@ -82,27 +97,28 @@ pub struct Users {
     /// The setting `tls-auth-clients-user`.
     name_field: NameField,
     /// The cluster's kept settings, which must fit before the users are loaded.
-    pub kept: KeptSettings,
+    kept: KeptSettings,
     /// The stored text that the accounts come from.
     stored: RwLock<Option<Bytes>>,
-    pub default: Arc<Account>,
+    default: Arc<Account>,
     accounts: RwLock<BTreeMap<Bytes, Arc<Account>>>,
     is_loaded: AtomicBool,
     digest: RwLock<String>,
     /// Held while the users are changed or reloaded, so that changes reach memory in the order in
     /// which they were stored.
     changing: Pool,
-    pub log: Log,
+    log: Log,
 }
 
 impl Users {
-    pub fn new(config: &Config, coordinator: Coordinator) -> Self {
+    pub fn new(config: &Config, coordinator: Coordinator, table: &'static CommandTable) -> Self {
         let dates = SettingDates::now(config);
         let setting = dates.password();
         let default = User::unrestricted(setting.as_ref().map(|setting| setting.hash.clone()));
         let default = Account::new(DEFAULT_USER.into(), default);
         let accounts = RwLock::new([(default.name.clone(), default.clone())].into());
         Self {
+            table,
             kept: KeptSettings::new(config, coordinator.clone()),
             coordinator,
             dates: dates.into(),
@@ -137,6 +153,21 @@ impl Users {
             || !format::is_new(last.as_ref(), read_at, is_its_hash)
     }
 
+    pub fn kept(&self) -> &KeptSettings {
+        &self.kept
+    }
+
+    pub fn log(&self) -> &Log {
+        &self.log
+    }
+
+    /// Returns the account of the user `default`, which always exists.
+    #[inline]
+    pub fn default_account(&self) -> &Arc<Account> {
+        &self.default
+    }
+
+    #[inline]
     pub fn is_loaded(&self) -> bool {
         self.is_loaded.load(Ordering::Acquire)
     }
@@ -186,7 +217,7 @@ impl Users {
 
     /// Reads the stored users again and puts them into force, to pick up another frontend's
     /// changes.
-    pub(crate) async fn refresh(self: &Arc<Self>) -> Result<(), Failure> {
+    pub async fn refresh(self: &Arc<Self>) -> Result<(), Failure> {
         self.load().await?;
         let _alone = self.changing.enter_in_time().await?;
         let (document, this) = (self.read().await?, self.clone());
@@ -224,7 +255,7 @@ impl Users {
     }
 
     /// Changes the user `default` like [`Self::change_named`].
-    pub(crate) async fn change<T: Send + 'static>(
+    pub async fn change<T: Send + 'static>(
         self: &Arc<Self>,
         edit: impl FnOnce(&mut Directory) -> Result<T, CommandError> + Clone + Send + 'static,
     ) -> Result<T, Failure> {
@@ -233,7 +264,7 @@ impl Users {
 
     /// Applies `edit` to the stored users, and puts the result into force once it is durable. It may look at and change
     /// only `default` and the users with these `names`.
-    pub(crate) async fn change_named<T: Send + 'static>(
+    pub async fn change_named<T: Send + 'static>(
         self: &Arc<Self>,
         names: Names,
         edit: impl FnOnce(&mut Directory) -> Result<T, CommandError> + Clone + Send + 'static,
@@ -266,10 +297,11 @@ impl Users {
 
     /// Makes `password` the only password of the user `default`, as the parameter `requirepass` does. An empty one
     /// lets that user log in without a password.
-    pub(crate) async fn set_default_password(self: &Arc<Self>, password: Bytes) -> Result<(), Failure> {
+    pub async fn set_default_password(self: &Arc<Self>, password: Bytes) -> Result<(), Failure> {
         let rule = if password.is_empty() { "nopass".to_owned() } else { format!("#{}", hash(&password)) };
         let rules = ["resetpass".into(), rule.into()];
-        self.change(move |users| users.entry(DEFAULT_USER.into()).or_default().apply_all(&rules)).await
+        let table = self.table;
+        self.change(move |users| users.entry(DEFAULT_USER.into()).or_default().apply_all(table, &rules)).await
     }
 
     pub fn get(&self, name: &[u8]) -> Option<Arc<Account>> {
@@ -277,7 +309,7 @@ impl Users {
     }
 
     /// Returns the accounts of all users, ordered by name.
-    pub(crate) fn all(&self) -> Vec<Arc<Account>> {
+    pub fn all(&self) -> Vec<Arc<Account>> {
         self.accounts.read().values().cloned().collect()
     }
 
@@ -289,7 +321,7 @@ impl Users {
 
     /// Whether a certificate with these names may log its client in. A standby passes on the names of all fields, and
     /// this frontend's setting chooses among them.
-    pub(crate) fn trusts(&self, names: &CertifiedNames) -> bool {
+    pub fn trusts(&self, names: &CertifiedNames) -> bool {
         !names.in_field(self.name_field).is_empty()
     }
 
@@ -314,7 +346,7 @@ impl Users {
     }
 
     fn decode(&self, stored: Option<&[u8]>) -> Result<Stored, CommandError> {
-        format::decode(stored.unwrap_or(format::EMPTY), self.setting.read().as_ref())
+        format::decode(self.table, stored.unwrap_or(format::EMPTY), self.setting.read().as_ref())
             .ok_or(CommandError::text("ERR the stored users are damaged or from a newer release"))
     }
 
@@ -367,6 +399,7 @@ mod tests {
         let users = Arc::new(Users::new(
             &Config::new(Vec::new()),
             Coordinator::new(tercet_coordinator::memory::MemoryEngine::new()),
+            &crate::testing::TABLE,
         ));
         users.load().await.unwrap();
         let _endless = users.changing.enter().await;

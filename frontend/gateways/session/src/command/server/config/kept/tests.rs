@@ -1,12 +1,19 @@
 //! Tests of gateways that start one after another on the same data, each with settings of its own.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use tercet_common::Database;
 use tercet_common::UnixMillis;
+use tercet_config::Config;
 use tercet_config::{EvictionPolicy, Secret};
+use tercet_coordinator::Coordinator;
+use tercet_coordinator::document::Document;
 use tercet_coordinator::memory::MemoryEngine;
+use tercet_users::kept::Fitness;
+use tercet_users::{DEFAULT_USER, SettingDates};
 
 use super::*;
-use crate::acl::{DEFAULT_USER, SettingDates};
 use crate::command::table::TABLE;
 
 fn plain() -> Config {
@@ -21,7 +28,7 @@ fn with_limit(dataset_bytes_max: usize) -> Config {
     Config { dataset_bytes_max, stated: ["maxmemory"].into(), ..plain() }
 }
 
-/// Takes a frontend that was started at the time `started_at` through its verdicts, as its life cycle does.
+/// Takes a frontend that was started at the time `started_at` through the comparisons of its settings, as its life cycle does.
 async fn try_start(cluster: &Coordinator, given: Config, started_at: i64) -> Result<Arc<Gateway>, String> {
     let given = Arc::new(given);
     let mut config = given.clone();
@@ -29,13 +36,13 @@ async fn try_start(cluster: &Coordinator, given: Config, started_at: i64) -> Res
         let gateway = Arc::new(Gateway::new(config, cluster.clone(), &TABLE, 0));
         let started_at = UnixMillis(started_at);
         gateway.users.begin(given.clone(), SettingDates::new(&given, started_at, started_at));
-        assert_eq!(gateway.users.load().await.is_ok(), gateway.users.kept.fit());
-        assert_eq!(gateway.users.is_loaded(), gateway.users.kept.fit());
-        match gateway.users.kept.verdict().unwrap() {
-            Verdict::Needs(completed) => config = completed,
-            Verdict::Refused(left_out) => return Err(left_out.to_string()),
-            Verdict::Fits => {
-                gateway.apply_kept_parameters();
+        assert_eq!(gateway.users.load().await.is_ok(), gateway.users.kept().fit());
+        assert_eq!(gateway.users.is_loaded(), gateway.users.kept().fit());
+        match gateway.users.kept().fitness().unwrap() {
+            Fitness::Needs(completed) => config = completed,
+            Fitness::Refused(left_out) => return Err(left_out.to_string()),
+            Fitness::Fits => {
+                apply_kept_parameters(&gateway);
                 return Ok(gateway);
             }
         }
@@ -56,7 +63,11 @@ fn limit(gateway: &Gateway) -> i64 {
 
 async fn set_user(gateway: &Gateway, name: &'static str, rules: &'static str) {
     let rules = Vec::from_iter(rules.split(' ').map(Bytes::from));
-    gateway.users.change(move |all| all.entry(name.into()).or_default().apply_all(&rules)).await.unwrap();
+    gateway
+        .users
+        .change(move |all| all.entry(name.into()).or_default().apply_all(&TABLE, &rules))
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
@@ -69,7 +80,7 @@ async fn a_start_without_settings_has_those_of_the_last_one_and_no_password_is_s
         assert!(gateway.demands_password() && admits(&gateway, "hunter2"));
         set_user(&gateway, "ann", "on").await;
     }
-    for name in [RECORD, "users"] {
+    for name in ["{users}settings", "users"] {
         let stored = Document::read(&cluster, Database::SHARED, name).await.unwrap().bytes.unwrap();
         assert!(!String::from_utf8_lossy(&stored).contains("hunter2"));
     }
@@ -95,14 +106,14 @@ async fn a_new_password_leaves_the_rules_of_default_alone_and_a_reset_happens_on
     set_user(&*start(&cluster, with_password("first")).await, "default", ">extra -flushall").await;
     let gateway = start(&cluster, with_password("second")).await;
     assert_eq!(["first", "extra", "second"].map(|it| admits(&gateway, it)), [false, false, true]);
-    assert!(!gateway.users.default.is_unrestricted());
+    assert!(!gateway.users.default_account().is_unrestricted());
     set_user(&gateway, "default", "off").await;
     assert!(!admits(&*start(&cluster, with_password("third")).await, "third"));
 
     let resetting = |config| Config { reset_default_user: true, ..config };
     let gateway = start(&cluster, resetting(with_password("third"))).await;
     assert!(admits(&gateway, "third") && gateway.demands_password());
-    assert!(gateway.users.default.is_unrestricted());
+    assert!(gateway.users.default_account().is_unrestricted());
     set_user(&gateway, "default", "off").await;
     assert!(!admits(&*start(&cluster, resetting(with_password("third"))).await, "third"));
 
@@ -122,13 +133,6 @@ async fn a_frontend_that_has_yet_to_be_restarted_does_not_repeat_the_reset() {
         assert!(try_start(&cluster, resetting(), started_at).await.unwrap().demands_password());
     }
     assert!(!start(&cluster, resetting()).await.demands_password());
-}
-
-#[test]
-fn a_wrong_clock_does_not_hold_a_reset_back() {
-    let mut record = Record { is_reset_done: true, ..Record::default() };
-    record.take_settings(&plain(), UnixMillis(i64::MAX), UnixMillis(i64::MAX));
-    assert!(record.takes_reset(UnixMillis(1), UnixMillis(2)));
 }
 
 #[tokio::test]
@@ -161,22 +165,22 @@ async fn a_password_from_a_changed_file_is_kept() {
 async fn config_set_lasts_until_a_frontend_has_a_new_setting() {
     let cluster = Coordinator::new(MemoryEngine::new());
     let first = start(&cluster, with_limit(1)).await;
-    first.users.kept.note_reported(vec![("maxmemory".into(), "2".into())]);
-    first.users.kept.store_parameters(&[("maxmemory", "9"), ("hz", "20")]).await.unwrap();
+    first.users.kept().note_reported(vec![("maxmemory".into(), "2".into())]);
+    first.users.kept().store_parameters(&[("maxmemory", "9"), ("hz", "20")]).await.unwrap();
     for given in [with_limit(1), with_limit(2), plain()] {
         let gateway = start(&cluster, given).await;
         assert_eq!((limit(&gateway), gateway.parameters.lock().len()), (9, 1));
     }
     for given in [with_limit(3), plain()] {
         let gateway = start(&cluster, given).await;
-        assert!(limit(&gateway) == 3 && gateway.users.kept.decides("maxmemory"));
+        assert!(limit(&gateway) == 3 && gateway.users.kept().decides("maxmemory"));
     }
 }
 
 #[tokio::test]
 async fn a_standby_that_ran_before_config_set_does_not_undo_it() {
     let cluster = Coordinator::new(MemoryEngine::new());
-    start(&cluster, with_limit(1)).await.users.kept.store_parameters(&[("maxmemory", "9")]).await.unwrap();
+    start(&cluster, with_limit(1)).await.users.kept().store_parameters(&[("maxmemory", "9")]).await.unwrap();
     assert_eq!(limit(&try_start(&cluster, with_limit(2), 1).await.unwrap()), 9);
     assert_eq!(limit(&*start(&cluster, with_limit(2)).await), 2);
 }
@@ -197,7 +201,7 @@ async fn eviction_ends_with_its_settings_unless_config_set_alone_has_ordered_it(
         (plain(), &[bytes, policy], true),
     ] {
         let cluster = Coordinator::new(MemoryEngine::new());
-        start(&cluster, first.clone()).await.users.kept.store_parameters(ordered).await.unwrap();
+        start(&cluster, first.clone()).await.users.kept().store_parameters(ordered).await.unwrap();
         assert!(evicts(start(&cluster, first).await), "{ordered:?}");
         assert_eq!(evicts(start(&cluster, plain()).await), outlasts_settings, "{ordered:?}");
     }
@@ -208,13 +212,18 @@ async fn a_password_is_covered_if_it_is_accepted_or_has_been_overridden() {
     let cluster = Coordinator::new(MemoryEngine::new());
     let covers = |gateway: &Gateway, password, read_at| {
         let own = SettingDates::now(&with_password(password)).password().unwrap();
-        gateway.users.cover_password(UnixMillis(read_at), |hash| hash == own.hash)
+        gateway.users.passwords().cover(UnixMillis(read_at), |hash| hash == own.hash)
     };
     assert!(!covers(&*start(&cluster, plain()).await, "first", 1));
     let gateway = try_start(&cluster, with_password("first"), 5).await.unwrap();
     assert!(covers(&gateway, "first", 9) && covers(&gateway, "older", 4) && !covers(&gateway, "newer", 6));
-    set_user(&gateway, "default", "resetpass >newer").await;
-    assert!(covers(&gateway, "first", 9) && covers(&gateway, "newer", 6) && !covers(&gateway, "other", 6));
+    set_user(&gateway, "default", ">newer").await;
+    assert!(covers(&gateway, "newer", 6) && !covers(&gateway, "other", 6));
+    set_user(&gateway, "default", "resetpass >newest").await;
+    let now = UnixMillis::now().0;
+    assert!(
+        covers(&gateway, "first", now) && covers(&gateway, "newer", 6) && !covers(&gateway, "newer", now)
+    );
 }
 
 #[tokio::test]
@@ -233,10 +242,4 @@ async fn the_protections_of_format_13_are_kept() {
         assert_eq!((limit(&gateway), gateway.config.archive_retention.as_secs()), (0, 2_592_000));
         assert!(gateway.demands_password());
     }
-}
-
-#[test]
-fn the_record_lies_beside_the_users() {
-    let record = tercet_common::Key::new(Database::SHARED, RECORD).unwrap();
-    assert_eq!(record.partition(), tercet_core::transactions::names::users().partition());
 }

@@ -9,10 +9,10 @@ use bytes::Bytes;
 
 const USER: &[u8] = b"\nuser ";
 
-pub(super) type Names = BTreeSet<Bytes>;
+pub(crate) type Names = BTreeSet<Bytes>;
 
 /// A stored text, divided without being checked.
-pub(super) struct Sections<'a> {
+pub(crate) struct Sections<'a> {
     /// The lines before the first user.
     header: &'a [u8],
     /// The lines of each user by its name, each with the line break before it.
@@ -20,7 +20,7 @@ pub(super) struct Sections<'a> {
 }
 
 impl<'a> Sections<'a> {
-    pub(super) fn of(text: &'a [u8]) -> Self {
+    pub(crate) fn of(text: &'a [u8]) -> Self {
         let starts = Vec::from_iter(memchr::memmem::find_iter(text, USER).chain([text.len()]));
         let user = |ends: &[usize]| {
             let lines = &text[ends[0]..ends[1]];
@@ -29,31 +29,31 @@ impl<'a> Sections<'a> {
         Self { header: &text[..starts[0]], users: starts.windows(2).map(user).collect() }
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.users.len()
     }
 
     /// Returns the names of the users that differ between the two texts, or that only one has.
-    pub(super) fn differences(&self, other: &Self) -> Names {
+    pub(crate) fn differences(&self, other: &Self) -> Names {
         let changed = self.users.iter().filter(|(name, lines)| other.users.get(*name) != Some(lines));
         let added = other.users.keys().filter(|name| !self.users.contains_key(*name));
         changed.map(|(name, _)| name).chain(added).map(|name| Bytes::copy_from_slice(name)).collect()
     }
 
-    pub(super) fn excerpt(&self, names: &Names) -> Vec<u8> {
+    pub(crate) fn excerpt(&self, names: &Names) -> Vec<u8> {
         let users = names.iter().filter_map(|name| self.users.get(&name[..]).copied());
         Vec::from_iter([self.header].into_iter().chain(users)).concat()
     }
 
     /// Replaces the header and the users of these names by those of an excerpt.
-    pub(super) fn replace(&mut self, names: &Names, excerpt: &'a [u8]) {
+    pub(crate) fn replace(&mut self, names: &Names, excerpt: &'a [u8]) {
         let Self { header, users } = Self::of(excerpt);
         self.header = header;
         names.iter().for_each(|name| _ = self.users.remove(&name[..]));
         self.users.extend(users);
     }
 
-    pub(super) fn to_text(&self) -> Bytes {
+    pub(crate) fn to_text(&self) -> Bytes {
         Vec::from_iter([self.header].into_iter().chain(self.users.values().copied())).concat().into()
     }
 }

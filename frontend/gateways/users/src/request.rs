@@ -16,10 +16,10 @@ pub struct Rights {
 }
 
 impl Rights {
-    pub(crate) const READ: Self = Self { read: true, write: false };
-    pub(crate) const BOTH: Self = Self { read: true, write: true };
+    pub const READ: Self = Self { read: true, write: false };
+    pub const BOTH: Self = Self { read: true, write: true };
 
-    pub(super) fn cover(self, needed: Self) -> bool {
+    pub(crate) fn cover(self, needed: Self) -> bool {
         (self.read || !needed.read) && (self.write || !needed.write)
     }
 }
@@ -29,20 +29,20 @@ static ALL_PREFIXES: [Bytes; 1] = [Bytes::new()];
 /// The permissions that one call of a command needs. A single selector of the user must grant all of them.
 pub struct Request<'a> {
     pub(crate) entry: &'a Entry,
-    pub(super) args: &'a [Bytes],
-    pub(super) databases: Needed,
+    pub(crate) args: &'a [Bytes],
+    pub(crate) databases: Needed,
     /// The keys that the call names, each with the rights that it needs.
     pub(crate) keys: Vec<(Bytes, Rights)>,
     /// The denial for a user who may not read all keys. It is set if the call reads keys that it does not name.
     pub(crate) any_key: Option<Denial>,
     /// Prefixes of keys, and the rights that the call needs on every key that begins with one of them.
-    pub(super) prefixes: (&'a [Bytes], Rights),
+    pub(crate) prefixes: (&'a [Bytes], Rights),
 }
 
 impl<'a> Request<'a> {
     /// Creates the request for a call of a command, from its row. `words` begins with the command's name,
     /// and `database` is the selected one.
-    pub(crate) fn new(entry: &'a Entry, words: &'a [Bytes], database: Database) -> Self {
+    pub fn new(entry: &'a Entry, words: &'a [Bytes], database: Database) -> Self {
         let rights = |flags: KeyFlags| Rights { read: flags.needs_read(), write: flags.needs_write() };
         // Arguments that cannot be parsed fail before any key is touched.
         let keys = keys_of(entry, words).into_iter().flatten();
@@ -65,12 +65,7 @@ impl<'a> Request<'a> {
     }
 
     /// Creates the request for a command on a search index, which needs `rights` on all keys under its `prefixes`.
-    pub(crate) fn of_prefixes(
-        entry: &'a Entry,
-        args: &'a [Bytes],
-        prefixes: &'a [Bytes],
-        rights: Rights,
-    ) -> Self {
+    pub fn of_prefixes(entry: &'a Entry, args: &'a [Bytes], prefixes: &'a [Bytes], rights: Rights) -> Self {
         Self {
             entry,
             args,
@@ -82,7 +77,7 @@ impl<'a> Request<'a> {
     }
 
     /// Returns the channels that the call needs permission for, and whether they are patterns.
-    pub(super) fn channels(&self) -> (&[Bytes], bool) {
+    pub(crate) fn channels(&self) -> (&[Bytes], bool) {
         if self.entry.is(Property::Publishes) {
             (self.args.get(..1).unwrap_or_default(), false)
         } else if self.entry.subscribes() {
@@ -125,10 +120,10 @@ pub enum Denial {
 }
 
 impl Denial {
-    pub(crate) const ALL_KEYS: Self = Self::Key(0, Bytes::from_static(b"*"));
+    pub const ALL_KEYS: Self = Self::Key(0, Bytes::from_static(b"*"));
 
     /// Returns the fields `reason` and `object` with which ACL LOG shows this denial.
-    pub(super) fn subject(&self) -> (&'static str, &[u8]) {
+    pub(crate) fn subject(&self) -> (&'static str, &[u8]) {
         match self {
             Self::Command(name) => ("command", name.as_bytes()),
             Self::Database(number) => ("database", number),
@@ -148,7 +143,7 @@ impl Denial {
         format!("User {} has no permissions to {verb} the '{}' {kind}", quoted(user), quoted(name))
     }
 
-    pub(crate) fn brief(&self, user: &[u8]) -> String {
+    pub fn brief(&self, user: &[u8]) -> String {
         match self {
             Self::Command(_) => self.detailed(user),
             Self::Database(_) => "No permissions to access database".to_owned(),
@@ -159,13 +154,13 @@ impl Denial {
         }
     }
 
-    pub(crate) fn error(&self, user: &[u8]) -> CommandError {
+    pub fn error(&self, user: &[u8]) -> CommandError {
         let code = if let Self::SortOption(_) = self { "ERR" } else { "NOPERM" };
         CommandError::text(format!("{code} {}", self.brief(user)))
     }
 
     /// Returns the error for a command that was allowed when it was queued, and is denied when EXEC runs it.
-    pub(crate) fn error_in_exec(&self) -> CommandError {
+    pub fn error_in_exec(&self) -> CommandError {
         let what = match self {
             Self::Command(_) => "execute the command or subcommand",
             Self::Database(_) => "access the database",

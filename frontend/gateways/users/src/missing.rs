@@ -52,28 +52,10 @@ const FAMILIES: &[&str] = &[
 const CATEGORIES: &[&str] = &["@array", "@cms", "@cuckoo", "@tdigest", "@timeseries", "@topk"];
 
 /// Whether `name` is one of these commands or, with its `@`, categories. It must be in lower case.
-pub(super) fn is_missing(name: &[u8]) -> bool {
+pub fn is_missing(name: &[u8]) -> bool {
     let is_in_family = |prefix: &&str| {
         name.strip_prefix(prefix.as_bytes()).is_some_and(|rest| !rest.is_empty() && super::is_word(rest))
     };
     COMMANDS.iter().chain(CATEGORIES).any(|known| known.as_bytes() == name)
         || FAMILIES.iter().any(is_in_family)
-}
-
-#[cfg(test)]
-mod tests {
-    use tercet_commands::Category;
-
-    use super::*;
-    use crate::command::table::TABLE;
-
-    #[test]
-    fn nothing_that_tercet_has_counts_as_missing() {
-        for entry in TABLE.entries() {
-            assert!(!is_missing(entry.name.as_bytes()), "{}", entry.name);
-        }
-        for name in <Category as strum::VariantNames>::VARIANTS {
-            assert!(!is_missing(format!("@{name}").as_bytes()), "{name}");
-        }
-    }
 }

@@ -54,10 +54,18 @@ pub struct Log {
     totals: Mutex<BTreeMap<&'static str, u64>>,
     /// The maximum number of entries in the ACL log: the parameter `acllog-max-len`.
     #[default(LEN_DEFAULT.into())]
-    pub(crate) len_max: AtomicUsize,
+    len_max: AtomicUsize,
 }
 
 impl Log {
+    pub fn len_max(&self) -> usize {
+        self.len_max.load(Ordering::Relaxed)
+    }
+
+    pub fn set_len_max(&self, len: usize) {
+        self.len_max.store(len, Ordering::Relaxed);
+    }
+
     pub fn denied(&self, denial: &Denial, context: Context, user: &[u8], client: String) {
         let (reason, object) = denial.subject();
         self.add(Event { reason, context, object: shortened(object), user: shortened(user) }, client);
@@ -68,19 +76,19 @@ impl Log {
         self.add(Event { reason: "auth", context, object, user: shortened(user) }, client);
     }
 
-    pub(super) fn certificate_failed(&self, user: &[u8], client: String) {
+    pub(crate) fn certificate_failed(&self, user: &[u8], client: String) {
         let (context, object) = (Context::TopLevel, Bytes::new());
         self.add(Event { reason: "tls-cert", context, object, user: shortened(user) }, client);
     }
 
     /// Returns an empty ACL log with the same length limit. It collects events that may yet be withdrawn, until
     /// [`Self::merge`] adds them to this log.
-    pub(crate) fn fork(&self) -> Self {
-        Self { len_max: self.len_max.load(Ordering::Relaxed).into(), ..Self::default() }
+    pub fn fork(&self) -> Self {
+        Self { len_max: self.len_max().into(), ..Self::default() }
     }
 
     /// Moves the events of a [fork](Self::fork) into this log.
-    pub(crate) fn merge(&self, fork: &Self) {
+    pub fn merge(&self, fork: &Self) {
         for (reason, count) in std::mem::take(&mut *fork.totals.lock()) {
             *self.totals.lock().entry(reason).or_default() += count;
         }
@@ -103,22 +111,22 @@ impl Log {
             None => (self.next_id.fetch_add(1, Ordering::Relaxed), count, now),
         };
         records.push_front(Record { id, event, count, client, first_at, last_at: now });
-        records.truncate(self.len_max.load(Ordering::Relaxed));
+        records.truncate(self.len_max());
     }
 
-    pub(crate) fn total(&self, reason: &str) -> u64 {
+    pub fn total(&self, reason: &str) -> u64 {
         self.totals.lock().get(reason).copied().unwrap_or(0)
     }
 
-    pub(crate) fn clear_totals(&self) {
+    pub fn clear_totals(&self) {
         self.totals.lock().clear();
     }
 
-    pub(crate) fn clear(&self) {
+    pub fn clear(&self) {
         self.records.lock().clear();
     }
 
-    pub(crate) fn latest(&self, count: usize, viewer: &Viewer) -> Reply {
+    pub fn latest(&self, count: usize, viewer: &Viewer) -> Reply {
         Reply::array(self.records.lock().iter().take(count).map(|record| record.describe(viewer)))
     }
 }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use tercet_common::Database;
 use tercet_config::Config;
+use tercet_coordinator::document::Document;
 use tercet_coordinator::{Coordinator, OpError};
 
-use crate::document::Document;
 use crate::kept::record::{LASTING, Override, Record};
 
 /// Converts the record of protections, which storage formats 13 to 15 have, to the first record of kept settings.

@@ -5,6 +5,7 @@ use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 use tercet_commands::{CommandError, Reply, quoted};
 use tercet_common::Database;
+use tercet_table::CommandTable;
 
 use super::selector::Selector;
 use super::{Denial, Request, Rights, RuleError};
@@ -21,18 +22,18 @@ pub struct User {
     skips_sanitizing: bool,
     password_hashes: Vec<String>,
     root: Selector,
-    pub(super) selectors: Vec<Selector>,
+    pub(crate) selectors: Vec<Selector>,
 }
 
 /// Returns the SHA-256 of a password in hexadecimal. Redis's ACL rules expose this form, so it
 /// cannot be a salted hash.
-pub(super) fn hash(password: &[u8]) -> String {
+pub(crate) fn hash(password: &[u8]) -> String {
     format!("{:x}", Bytes::copy_from_slice(&Sha256::digest(password)))
 }
 
 impl User {
     /// A user that may do everything.
-    pub(super) fn unrestricted(password_hash: Option<String>) -> Self {
+    pub(crate) fn unrestricted(password_hash: Option<String>) -> Self {
         Self {
             is_enabled: true,
             takes_any_password: password_hash.is_none(),
@@ -43,13 +44,13 @@ impl User {
     }
 
     /// The user that ACL SETUSER makes of a new one with these arguments.
-    pub fn with_rules(args: &[Bytes]) -> Result<Self, CommandError> {
+    pub fn with_rules(table: &CommandTable, args: &[Bytes]) -> Result<Self, CommandError> {
         let mut user = Self::default();
-        user.apply_all(args).map(|()| user)
+        user.apply_all(table, args).map(|()| user)
     }
 
     /// Applies the arguments of ACL SETUSER. After an error the user is partly changed.
-    pub(crate) fn apply_all(&mut self, args: &[Bytes]) -> Result<(), CommandError> {
+    pub fn apply_all(&mut self, table: &CommandTable, args: &[Bytes]) -> Result<(), CommandError> {
         let mut args = args.iter();
         while let Some(first) = args.next() {
             let mut rule = first.to_vec();
@@ -64,14 +65,14 @@ impl User {
                 rule.push(b' ');
                 rule.extend_from_slice(args.next().ok_or_else(unmatched)?);
             }
-            self.apply(&rule).map_err(|error| {
+            self.apply(table, &rule).map_err(|error| {
                 CommandError::text(format!("ERR Error in ACL SETUSER modifier '{}': {error}", quoted(&rule)))
             })?;
         }
         Ok(())
     }
 
-    pub(super) fn apply(&mut self, rule: &[u8]) -> Result<(), RuleError> {
+    pub(crate) fn apply(&mut self, table: &CommandTable, rule: &[u8]) -> Result<(), RuleError> {
         match &rule.to_ascii_lowercase()[..] {
             [] => {}
             b"on" => self.is_enabled = true,
@@ -91,15 +92,15 @@ impl User {
             [b'(', .., b')'] => {
                 let mut selector = Selector::default();
                 let inner = rule[1..rule.len() - 1].split(u8::is_ascii_whitespace);
-                inner.filter(|rule| !rule.is_empty()).try_for_each(|rule| selector.apply(rule))?;
+                inner.filter(|rule| !rule.is_empty()).try_for_each(|rule| selector.apply(table, rule))?;
                 self.selectors.push(selector);
             }
-            _ => self.root.apply(rule)?,
+            _ => self.root.apply(table, rule)?,
         }
         Ok(())
     }
 
-    pub(super) fn set_only_password(&mut self, hash: String) {
+    pub(crate) fn set_only_password(&mut self, hash: String) {
         self.password_hashes.clear();
         self.add_password(hash);
     }
@@ -126,7 +127,7 @@ impl User {
         self.is_enabled && (self.takes_any_password || password.map(hash).is_some_and(is_known))
     }
 
-    pub(super) fn password_hashes(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn password_hashes(&self) -> impl Iterator<Item = &str> {
         self.password_hashes.iter().map(String::as_str)
     }
 
@@ -143,7 +144,7 @@ impl User {
         self.root == other.root && self.selectors == other.selectors
     }
 
-    pub(crate) fn check(&self, request: &Request<'_>) -> Result<(), Denial> {
+    pub fn check(&self, request: &Request<'_>) -> Result<(), Denial> {
         let Err(mut closest) = self.root.check(request) else { return Ok(()) };
         for selector in &self.selectors {
             let Err(denial) = selector.check(request) else { return Ok(()) };
@@ -176,7 +177,7 @@ impl User {
     }
 
     /// Returns the user's line in ACL LIST, without the additional selectors at its end.
-    pub(super) fn line_without_selectors(&self, name: &[u8]) -> Vec<u8> {
+    pub(crate) fn line_without_selectors(&self, name: &[u8]) -> Vec<u8> {
         let mut words = vec![b"user".to_vec(), name.to_vec()];
         words.extend(self.flags().map(Vec::from));
         words.extend(self.password_hashes.iter().map(|hash| format!("#{hash}").into_bytes()));
@@ -185,14 +186,14 @@ impl User {
     }
 
     /// Returns the user's line in ACL LIST.
-    pub(crate) fn line(&self, name: &[u8]) -> Vec<u8> {
+    pub fn line(&self, name: &[u8]) -> Vec<u8> {
         let selectors =
             self.selectors.iter().flat_map(|selector| [b" (", &selector.rules()[..], b")"].concat());
         self.line_without_selectors(name).into_iter().chain(selectors).collect()
     }
 
     /// The reply to ACL GETUSER.
-    pub(crate) fn describe(&self) -> Reply {
+    pub fn describe(&self) -> Reply {
         let mut fields = vec![
             (Reply::bulk("flags"), Reply::Set(self.flags().map(Reply::bulk).collect())),
             (Reply::bulk("passwords"), Reply::array(self.password_hashes.iter().cloned().map(Reply::bulk))),
@@ -207,4 +208,47 @@ impl User {
 fn parse_hash(text: &[u8]) -> Result<String, RuleError> {
     let is_hash = text.len() == 64 && text.iter().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
     is_hash.then(|| String::from_utf8_lossy(text).into_owned()).ok_or(RuleError::BadHash)
+}
+
+#[cfg(test)]
+mod tests {
+    use tercet_commands::testing::words;
+
+    use super::*;
+    use crate::testing::TABLE;
+
+    fn user(rules: &str) -> User {
+        User::with_rules(&TABLE, &words(rules)).unwrap()
+    }
+
+    #[test]
+    fn a_call_needs_one_selector_that_allows_its_command_its_database_and_all_its_keys() {
+        let key = |at, name: &'static str| Err(Denial::Key(at, name.into()));
+        for (rules, line, expected) in [
+            ("~*", "GET a", Err(Denial::Command("get"))),
+            ("~* +@all", "GET a", Ok(())),
+            ("~* +@all -get", "GET a", Err(Denial::Command("get"))),
+            ("~* +@all -get", "SET a 1", Ok(())),
+            ("~* +@read", "SET a 1", Err(Denial::Command("set"))),
+            ("+config", "CONFIG GET", Ok(())),
+            ("+select|1", "SELECT 1", Ok(())),
+            ("+select|1", "SELECT 2", Err(Denial::Command("select"))),
+            ("~* +@all db=1", "GET a", Err(Denial::Database("0".into()))),
+            ("%W~a +@all", "SET a 1", Ok(())),
+            ("%W~a +@all", "SET a 1 GET", key(0, "a")),
+            ("~a +@all (~b +@all)", "GET b", Ok(())),
+            ("~a +@all (~b +@all)", "MGET a b", key(1, "b")),
+        ] {
+            let words = words(line);
+            let request = Request::new(TABLE.resolve(&words).unwrap(), &words, Database::ZERO);
+            assert_eq!(user(rules).check(&request), expected, "{rules}: {line}");
+        }
+    }
+
+    #[test]
+    fn a_user_is_unrestricted_only_with_every_command() {
+        let is_unrestricted = |commands| user(&format!("~* &* {commands}")).is_unrestricted();
+        assert!(["+@all", "+@all -get +get", "+@all -vadd"].into_iter().all(is_unrestricted));
+        assert!(!["-@all", "+@all -get", "+get"].into_iter().any(is_unrestricted));
+    }
 }

@@ -1,12 +1,10 @@
 //! Stores the [settings that a cluster keeps](Config::completed) and the lasting values of CONFIG SET, and judges
 //! whether a frontend may serve with the settings that it has.
 //!
-//! The users are not loaded before the verdict is [`Verdict::Fits`], so until then the gateways serve only diagnostics.
+//! The users are not loaded before the result is [`Fitness::Fits`], so until then the gateways serve only diagnostics.
 //! By then the frontend's own settings are stored, so no write is acknowledged under one that a crash could lose.
 
 pub(crate) mod record;
-#[cfg(test)]
-mod tests;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -15,14 +13,12 @@ use parking_lot::Mutex;
 use tercet_commands::CommandError;
 use tercet_common::{Database, UnixMillis};
 use tercet_config::{Config, KeptValues, LeftOut};
+use tercet_coordinator::document::Document;
 use tercet_coordinator::{Coordinator, Loading, OpError};
 use tercet_runner::Failure;
 
 use self::record::{LASTING, Override, Record};
-use crate::command::server::restore_parameter;
-use crate::document::Document;
 use crate::earlier;
-use crate::gateway::Gateway;
 
 /// The key of the record in [`Database::SHARED`]. Its tag puts it beside the users, so that a frontend needs no further
 /// workers to start.
@@ -34,7 +30,7 @@ const PASSWORD_LEFT_OUT: &str = "the cluster has `password`, so give that settin
 
 /// The result of comparing a gateway's configuration with the cluster's kept settings.
 #[derive(Clone, Debug)]
-pub enum Verdict {
+pub enum Fitness {
     Fits,
     /// The frontend may serve through new gateways with this configuration.
     Needs(Arc<Config>),
@@ -42,7 +38,7 @@ pub enum Verdict {
 }
 
 /// One gateway's access to the cluster's kept settings. It reads and stores nothing unless the gateway is
-/// [part of a frontend](crate::acl::Users::begin).
+/// [part of a frontend](crate::Users::begin).
 pub struct KeptSettings {
     coordinator: Coordinator,
     /// The settings that the process was started with. The gateway's configuration may have kept values on top.
@@ -55,8 +51,8 @@ pub struct KeptSettings {
     record: Mutex<Record>,
     /// The names and values of the settings that the frontends have reported.
     reported: Mutex<Vec<(String, String)>>,
-    /// The verdict, which never changes once there is one.
-    verdict: Mutex<Option<Verdict>>,
+    /// The result of the comparison, which never changes once there is one.
+    fitness: Mutex<Option<Fitness>>,
 }
 
 impl KeptSettings {
@@ -68,30 +64,30 @@ impl KeptSettings {
             in_force: config.kept_values(),
             record: Mutex::default(),
             reported: Mutex::default(),
-            verdict: Mutex::new(Some(Verdict::Fits)),
+            fitness: Mutex::new(Some(Fitness::Fits)),
         }
     }
 
     pub(crate) fn begin(&self, given: Arc<Config>, started_at: UnixMillis) {
         self.started_at.get_or_init(|| started_at);
         assert!(self.given.set(given).is_ok(), "a gateway begins once");
-        *self.verdict.lock() = None;
+        *self.fitness.lock() = None;
     }
 
     pub(crate) fn has_begun(&self) -> bool {
         self.given.get().is_some()
     }
 
-    /// Returns the verdict, or `None` if the record has yet to be read.
-    pub fn verdict(&self) -> Option<Verdict> {
-        self.verdict.lock().clone()
+    /// Returns the fitness, or `None` if the record has yet to be read.
+    pub fn fitness(&self) -> Option<Fitness> {
+        self.fitness.lock().clone()
     }
 
     pub fn fit(&self) -> bool {
-        matches!(*self.verdict.lock(), Some(Verdict::Fits))
+        matches!(*self.fitness.lock(), Some(Fitness::Fits))
     }
 
-    /// Reaches the verdict, and returns only if that is [`Verdict::Fits`].
+    /// Compares the settings, and returns only if the result is [`Fitness::Fits`].
     pub async fn until_fit(&self) {
         while self.check().await.is_err() {
             tokio::time::sleep(RETRY_AFTER).await;
@@ -103,22 +99,32 @@ impl KeptSettings {
         *self.reported.lock() = settings;
     }
 
+    /// Calls `apply` with the name and value of each parameter of CONFIG SET that is stored, as far as this gateway has
+    /// read them. The record cannot change meanwhile, so an older version is never applied after a newer one.
+    pub fn for_each_parameter(&self, mut apply: impl FnMut(&str, &str)) {
+        for (name, stored) in &self.record.lock().parameters {
+            if let Some(stored) = stored {
+                apply(name, &stored.value);
+            }
+        }
+    }
+
     /// Whether the record decides on this parameter of CONFIG SET, so that a value from another frontend is outdated.
     pub fn decides(&self, parameter: &str) -> bool {
         self.record.lock().parameters.contains_key(parameter)
     }
 
-    /// Reaches the verdict unless there is one, and fails unless that lets the gateway serve.
+    /// Compares the settings unless that has been done, and fails unless the result lets the gateway serve.
     pub(crate) async fn check(&self) -> Result<(), Failure> {
-        if let Some(given) = self.given.get().filter(|_| self.verdict().is_none()) {
-            let verdict = self.judge(given).await?;
-            self.verdict.lock().get_or_insert(verdict);
+        if let Some(given) = self.given.get().filter(|_| self.fitness().is_none()) {
+            let fitness = self.judge(given).await?;
+            self.fitness.lock().get_or_insert(fitness);
         }
         if self.fit() { Ok(()) } else { Err(OpError::Loading(Loading::Users).into()) }
     }
 
     /// Compares the frontend's settings with the record, and stores them unless the frontend is refused.
-    async fn judge(&self, given: &Config) -> Result<Verdict, Failure> {
+    async fn judge(&self, given: &Config) -> Result<Fitness, Failure> {
         loop {
             let (document, stored) = self.read().await?;
             let mut record = match &stored {
@@ -133,11 +139,11 @@ impl KeptSettings {
                 lacking.0.push(PASSWORD_LEFT_OUT.to_owned());
             }
             let Some(completed) = completed.ok().filter(|_| lacking.0.is_empty()) else {
-                return Ok(Verdict::Refused(lacking));
+                return Ok(Fitness::Refused(lacking));
             };
             if self.store(document, stored, record).await? {
                 let fits = completed.kept_values() == self.in_force;
-                return Ok(if fits { Verdict::Fits } else { Verdict::Needs(completed.into()) });
+                return Ok(if fits { Fitness::Fits } else { Fitness::Needs(completed.into()) });
             }
         }
     }
@@ -184,7 +190,7 @@ impl KeptSettings {
     }
 
     /// Reads the record again, to pick up the changes of the other shards' frontends.
-    pub(crate) async fn refresh(&self) -> Result<(), Failure> {
+    pub async fn refresh(&self) -> Result<(), Failure> {
         if self.has_begun() { self.change(|_| {}).await } else { Ok(()) }
     }
 
@@ -204,7 +210,7 @@ impl KeptSettings {
     }
 
     /// Stores those of these parameters and values of CONFIG SET that last.
-    pub(crate) async fn store_parameters(&self, changes: &[(&str, &str)]) -> Result<(), Failure> {
+    pub async fn store_parameters(&self, changes: &[(&str, &str)]) -> Result<(), Failure> {
         let find = |name: &str| LASTING.iter().find(|lasting| lasting.parameter == name);
         let changes = Vec::from_iter(changes.iter().filter_map(|(name, value)| Some((find(name)?, *value))));
         let Some(given) = self.given.get().filter(|_| !changes.is_empty()) else { return Ok(()) };
@@ -226,17 +232,20 @@ impl KeptSettings {
     }
 }
 
-impl Gateway {
-    /// Puts the stored values of CONFIG SET into force, as far as this gateway has read them.
-    pub fn apply_kept_parameters(&self) {
-        // The lock keeps an older version of the record from being applied after a newer one.
-        let record = self.users.kept.record.lock();
-        for (name, stored) in &record.parameters {
-            if let Some(stored) = stored
-                && self.parameters.lock().get(name.as_str()) != Some(&stored.value)
-            {
-                restore_parameter(self, name, &stored.value);
-            }
-        }
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wrong_clock_does_not_hold_a_reset_back() {
+        let mut record = Record { is_reset_done: true, ..Record::default() };
+        record.take_settings(&Config::new(Vec::new()), UnixMillis(i64::MAX), UnixMillis(i64::MAX));
+        assert!(record.takes_reset(UnixMillis(1), UnixMillis(2)));
+    }
+
+    #[test]
+    fn the_record_lies_beside_the_users() {
+        let record = tercet_common::Key::new(Database::SHARED, RECORD).unwrap();
+        assert_eq!(record.partition(), tercet_core::transactions::names::users().partition());
     }
 }

@@ -3,6 +3,7 @@
 use tercet_commands::glob::glob_match;
 use tercet_commands::{Flag, Reply};
 use tercet_common::Database;
+use tercet_table::CommandTable;
 
 use super::commands::Commands;
 use super::databases::Databases;
@@ -11,7 +12,7 @@ use super::{Denial, Request, Rights, RuleError, is_word};
 const ALL: &[u8] = b"*";
 
 #[derive(Clone, Debug, PartialEq, Eq, smart_default::SmartDefault)]
-pub(super) struct Selector {
+pub(crate) struct Selector {
     #[default(Commands::all(false))]
     commands: Commands,
     #[default(Databases::All)]
@@ -21,7 +22,7 @@ pub(super) struct Selector {
 }
 
 impl Selector {
-    pub(super) fn unrestricted() -> Self {
+    pub(crate) fn unrestricted() -> Self {
         Self {
             commands: Commands::all(true),
             databases: Databases::All,
@@ -30,14 +31,14 @@ impl Selector {
         }
     }
 
-    pub(super) fn is_unrestricted(&self) -> bool {
+    pub(crate) fn is_unrestricted(&self) -> bool {
         self.commands.allows_all()
             && self.databases == Databases::All
             && self.allows_all_keys(Rights::BOTH)
             && self.channels == [ALL]
     }
 
-    pub(super) fn apply(&mut self, rule: &[u8]) -> Result<(), RuleError> {
+    pub(crate) fn apply(&mut self, table: &CommandTable, rule: &[u8]) -> Result<(), RuleError> {
         match &rule.to_ascii_lowercase()[..] {
             b"allkeys" | b"~*" => self.keys = vec![(ALL.into(), Rights::BOTH)],
             b"resetkeys" => self.keys.clear(),
@@ -48,7 +49,7 @@ impl Selector {
             [b'd', b'b', b'=', list @ ..] => self.databases = Databases::parse(list)?,
             b"allcommands" => self.commands = Commands::all(true),
             b"nocommands" => self.commands = Commands::all(false),
-            [sign @ (b'+' | b'-'), name @ ..] => self.commands.apply(*sign, name)?,
+            [sign @ (b'+' | b'-'), name @ ..] => self.commands.apply(table, *sign, name)?,
             _ if !is_word(rule) => return Err(RuleError::Syntax),
             [b'~', ..] => self.add_keys(&rule[1..], Rights::BOTH)?,
             [b'%', rest @ ..] => {
@@ -92,7 +93,7 @@ impl Selector {
         Ok(())
     }
 
-    pub(super) fn check(&self, request: &Request<'_>) -> Result<(), Denial> {
+    pub(crate) fn check(&self, request: &Request<'_>) -> Result<(), Denial> {
         let Request { entry, args, databases, keys, any_key, prefixes: (prefixes, rights) } = request;
         if !entry.has(Flag::NoAuth) && !self.commands.allows(entry, args.first().map(|arg| &arg[..])) {
             return Err(Denial::Command(entry.name));
@@ -112,14 +113,14 @@ impl Selector {
     }
 
     /// Returns whether the selector allows `database`, or without one all databases.
-    pub(super) fn allows_database(&self, database: Option<Database>) -> bool {
+    pub(crate) fn allows_database(&self, database: Option<Database>) -> bool {
         match &self.databases {
             Databases::All => true,
             Databases::Only(numbers) => database.is_some_and(|it| numbers.contains(&it.get().into())),
         }
     }
 
-    pub(super) fn allows_key(&self, key: &[u8], needed: Rights) -> bool {
+    pub(crate) fn allows_key(&self, key: &[u8], needed: Rights) -> bool {
         self.keys.iter().any(|(pattern, rights)| {
             rights.cover(needed) && (pattern == ALL || glob_match(pattern, key, false))
         })
@@ -137,20 +138,20 @@ impl Selector {
         })
     }
 
-    pub(super) fn allows_all_keys(&self, needed: Rights) -> bool {
+    pub(crate) fn allows_all_keys(&self, needed: Rights) -> bool {
         self.keys.iter().any(|(pattern, rights)| pattern == ALL && rights.cover(needed))
     }
 
     /// Returns whether the selector allows a channel. If `name` is itself a pattern to subscribe
     /// to, it must equal one of the selector's patterns exactly, unless all channels are allowed.
-    pub(super) fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
+    pub(crate) fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         let fits =
             |allowed: &[u8]| if is_pattern { allowed == name } else { glob_match(allowed, name, false) };
         self.channels.iter().any(|allowed| allowed == ALL || fits(allowed))
     }
 
     /// Returns the ACL rules, separated by spaces, that turn an empty selector into this one.
-    pub(super) fn rules(&self) -> Vec<u8> {
+    pub(crate) fn rules(&self) -> Vec<u8> {
         let reset = if self.channels == [ALL] { Vec::new() } else { vec![b"resetchannels".to_vec()] };
         [
             self.key_rules(),
@@ -165,7 +166,7 @@ impl Selector {
 
     /// Returns the selector's `commands`, `keys` and `channels` fields for the reply to ACL
     /// GETUSER. The field `databases` appears only with a restriction, because older clients do not expect it.
-    pub(super) fn describe(&self) -> Vec<(Reply, Reply)> {
+    pub(crate) fn describe(&self) -> Vec<(Reply, Reply)> {
         let field =
             |name: &'static str, rules: &[Vec<u8>]| (Reply::bulk(name), Reply::bulk(rules.join(&b' ')));
         let mut fields = vec![

@@ -6,23 +6,29 @@
 //! command or REST route ─▶ Request ─────┘
 //! ```
 //!
-//! [`Users`] keeps all users in the cluster. Rules and checks are pure.
+//! [`Users`] keeps all users in the cluster. Rules and checks are pure. It loads them only once the frontend's settings
+//! fit those that the cluster [keeps](kept).
 
 mod commands;
 mod databases;
 mod dates;
+mod earlier;
 mod excerpt;
 mod format;
+pub mod kept;
 pub mod log;
 mod missing;
 mod request;
 mod selector;
+#[cfg(test)]
+mod testing;
 mod user;
 mod users;
 
-pub use self::dates::{PasswordSetting, SettingDates};
-pub(crate) use self::format::Directory;
+pub use self::dates::{PasswordSetting, Passwords, SettingDates};
+pub use self::format::Directory;
 pub use self::format::stored_lines;
+pub use self::missing::is_missing;
 pub use self::request::{Denial, Request, Rights};
 pub use self::user::User;
 pub use self::users::DIAGNOSTIC_WAIT;
@@ -56,6 +62,6 @@ enum RuleError {
 }
 
 /// Whether a name or pattern can stand between spaces in a list of rules.
-pub(crate) fn is_word(bytes: &[u8]) -> bool {
+pub fn is_word(bytes: &[u8]) -> bool {
     !bytes.iter().any(|byte| matches!(byte, 0 | b'\t'..=b'\r' | b' '))
 }

@@ -2,11 +2,12 @@
 //!
 //! ```text
 //! users 1                       the version of the format
-//! setting HASH TIME             the last `password` setting, if there was one
+//! setting HASH TIME             the last `password` setting, and when that was read or a command last replaced a password
 //! user NAME RULE…               as in ACL LIST
 //! selector RULE…                of the user above
 //! ```
 //!
+//! HASH is `-` if there has been no setting, and the line is left out if no password has been replaced either.
 //! `default` is left out if it is unrestricted and has no password. Release 0.7.0 and earlier also leave it out if it has
 //! just the password of the setting, and neither write nor read TIME. Release 0.8.0 writes a further word,
 //! which is ignored.
@@ -15,28 +16,31 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use tercet_common::UnixMillis;
+use tercet_table::CommandTable;
 
 use super::selector::Selector;
 use super::{DEFAULT_USER, PasswordSetting, RuleError, User};
 
-pub(super) const EMPTY: &[u8] = b"users 1";
+pub(crate) const EMPTY: &[u8] = b"users 1";
+/// Stands for the hash of the last setting if there has been none.
+const NO_SETTING: &str = "-";
 
 /// All users by name. `default` is always among them.
-pub(crate) type Directory = BTreeMap<Bytes, User>;
+pub type Directory = BTreeMap<Bytes, User>;
 
 /// The stored users, as a frontend with a certain `password` setting sees them.
 #[derive(Debug, PartialEq)]
-pub(super) struct Stored {
-    pub(super) users: Directory,
+pub(crate) struct Stored {
+    pub(crate) users: Directory,
     /// The last setting that has given `default` its password.
     setting: Option<PasswordSetting>,
     /// Whether the frontend's settings have changed anything, so that the text has to be stored again.
-    pub(super) is_changed: bool,
+    pub(crate) is_changed: bool,
 }
 
 /// Whether a `password` setting that was read at `read_at` replaces `last`, the stored one. `is_its_hash` recognizes its
 /// hash. A setting that was read before the stored one is outdated: its frontend has merely yet to be restarted.
-pub(super) fn is_new(
+pub(crate) fn is_new(
     last: Option<&PasswordSetting>,
     read_at: UnixMillis,
     is_its_hash: impl Fn(&str) -> bool,
@@ -49,7 +53,7 @@ pub(super) fn is_new(
 }
 
 /// Returns the stored setting of a valid text, without parsing its users.
-pub(super) fn last_setting(text: &[u8]) -> Option<PasswordSetting> {
+pub(crate) fn last_setting(text: &[u8]) -> Option<PasswordSetting> {
     let line = text.split(|byte| *byte == b'\n').nth(1)?;
     parse_setting(line.strip_prefix(b"setting ")?.split(|byte| *byte == b' '))
 }
@@ -62,15 +66,33 @@ fn parse_setting<'a>(words: impl Iterator<Item = &'a [u8]>) -> Option<PasswordSe
 }
 
 impl Stored {
+    /// Applies a command's `edit` to the users. If that replaces a password of `default`, every setting that was read
+    /// before `now` is outdated, so that no standby brings the password back when it takes over.
+    pub(crate) fn edit<T>(&mut self, now: UnixMillis, edit: impl FnOnce(&mut Directory) -> T) -> T {
+        let hashes = |users: &Directory| {
+            Vec::from_iter(
+                users.get(DEFAULT_USER).into_iter().flat_map(User::password_hashes).map(str::to_owned),
+            )
+        };
+        let before = hashes(&self.users);
+        let output = edit(&mut self.users);
+        let after = hashes(&self.users);
+        if !after.is_empty() && before.iter().any(|hash| !after.contains(hash)) {
+            let hash = self.setting.take().map_or_else(|| NO_SETTING.to_owned(), |setting| setting.hash);
+            self.setting = Some(PasswordSetting { hash, read_at: now });
+        }
+        output
+    }
+
     /// Enables `default` with all permissions, and with the password of the setting `own` or none.
-    pub(super) fn reset_default(&mut self, own: Option<&PasswordSetting>) {
+    pub(crate) fn reset_default(&mut self, own: Option<&PasswordSetting>) {
         self.users.insert(DEFAULT_USER.into(), User::unrestricted(own.map(|own| own.hash.clone())));
         (self.setting, self.is_changed) = (own.cloned(), true);
     }
 }
 
 /// Encodes all users as the text that is stored in the cluster.
-pub(super) fn encode(Stored { users, setting, .. }: &Stored) -> Bytes {
+pub(crate) fn encode(Stored { users, setting, .. }: &Stored) -> Bytes {
     let mut lines = vec![EMPTY.to_vec()];
     if let Some(PasswordSetting { hash, read_at }) = setting {
         lines.push(format!("setting {hash} {}", read_at.0).into_bytes());
@@ -84,13 +106,13 @@ pub(super) fn encode(Stored { users, setting, .. }: &Stored) -> Bytes {
 }
 
 /// The stored users as lines of ACL LIST. `None` if the text is damaged.
-pub fn stored_lines(text: &[u8]) -> Option<Vec<Vec<u8>>> {
-    Some(decode(text, None)?.users.iter().map(|(name, user)| user.line(name)).collect())
+pub fn stored_lines(table: &CommandTable, text: &[u8]) -> Option<Vec<Vec<u8>>> {
+    Some(decode(table, text, None)?.users.iter().map(|(name, user)| user.line(name)).collect())
 }
 
 /// Parses the stored users. Returns `None` if the text is damaged or of a later version. If the frontend's `password`
 /// setting `own` is new, it replaces the passwords of `default`, and leaves its other rules as they are.
-pub(super) fn decode(text: &[u8], own: Option<&PasswordSetting>) -> Option<Stored> {
+pub(crate) fn decode(table: &CommandTable, text: &[u8], own: Option<&PasswordSetting>) -> Option<Stored> {
     let mut lines = text.split(|byte| *byte == b'\n');
     lines.next().filter(|header| *header == EMPTY)?;
     let (mut users, mut setting) = (Vec::new(), None);
@@ -102,12 +124,12 @@ pub(super) fn decode(text: &[u8], own: Option<&PasswordSetting>) -> Option<Store
             b"setting" => setting = Some(parse_setting(words)?),
             b"user" => {
                 let (name, mut user) = (Bytes::copy_from_slice(words.next()?), User::default());
-                words.try_for_each(|rule| applied(user.apply(rule)))?;
+                words.try_for_each(|rule| applied(user.apply(table, rule)))?;
                 users.push((name, user));
             }
             b"selector" => {
                 let mut selector = Selector::default();
-                words.try_for_each(|rule| applied(selector.apply(rule)))?;
+                words.try_for_each(|rule| applied(selector.apply(table, rule)))?;
                 users.last_mut()?.1.selectors.push(selector);
             }
             _ => return None,
@@ -124,6 +146,13 @@ pub(super) fn decode(text: &[u8], own: Option<&PasswordSetting>) -> Option<Store
         default.set_only_password(new.hash.clone());
         stored.setting = Some(new.clone());
         stored.is_changed = true;
+    } else if let Some((own, last)) = own.zip(stored.setting.as_mut())
+        && last.hash != own.hash
+        && default.password_hashes().eq([own.hash.as_str()])
+    {
+        // A command has anticipated this setting, which must not count as new at the next start.
+        last.hash.clone_from(&own.hash);
+        stored.is_changed = true;
     }
     Some(stored)
 }
@@ -133,7 +162,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::acl::user::hash;
+    use crate::testing::TABLE;
+    use crate::user::hash;
 
     /// Stored users in format 1, as written while the `password` setting was `x`. Every later release must be able
     /// to read them.
@@ -149,21 +179,21 @@ user default off sanitize-payload resetchannels -@all";
 
     #[test]
     fn version_1_is_read_and_written() {
-        let stored = decode(VERSION_1, Some(&setting("x", 1))).unwrap();
+        let stored = decode(&TABLE, VERSION_1, Some(&setting("x", 1))).unwrap();
         assert!(stored.users[&b"app"[..]].allows_channel(b"news", false) && !stored.is_changed);
         assert_eq!(encode(&stored), String::from_utf8_lossy(VERSION_1).replace("4881\n", "4881 0\n"));
-        assert_eq!(decode(b"users 2", None), None);
+        assert_eq!(decode(&TABLE, b"users 2", None), None);
         let of_format_16 = String::from_utf8_lossy(VERSION_1).replace("4881\n", "4881 7 former\n");
-        assert_eq!(decode(of_format_16.as_bytes(), None).unwrap().setting, Some(setting("x", 7)));
+        assert_eq!(decode(&TABLE, of_format_16.as_bytes(), None).unwrap().setting, Some(setting("x", 7)));
         assert_eq!(last_setting(of_format_16.as_bytes()), Some(setting("x", 7)));
     }
 
     #[test]
     fn a_new_password_setting_changes_only_the_password_of_the_default_user() {
-        let default = |own| decode(VERSION_1, own).unwrap().users[DEFAULT_USER].clone();
+        let default = |own| decode(&TABLE, VERSION_1, own).unwrap().users[DEFAULT_USER].clone();
         let (same, new) = (setting("x", 1), setting("y", 1));
         assert_eq!([default(None), default(Some(&same))], [User::default(), User::default()]);
-        assert_eq!(default(Some(&new)), User::with_rules(&[">y".into()]).unwrap());
+        assert_eq!(default(Some(&new)), User::with_rules(&TABLE, &[">y".into()]).unwrap());
     }
 
     #[test]
@@ -180,9 +210,37 @@ user default off sanitize-payload resetchannels -@all";
             ("d", i64::MAX, "d", "it is new"),
             ("c", 40, "c", "the last frontend had a wrong clock"),
         ] {
-            text = encode(&decode(&text, Some(&setting(own, read_at))).unwrap());
-            let default = &decode(&text, None).unwrap().users[DEFAULT_USER];
+            text = encode(&decode(&TABLE, &text, Some(&setting(own, read_at))).unwrap());
+            let default = &decode(&TABLE, &text, None).unwrap().users[DEFAULT_USER];
             assert_eq!(*default, User::unrestricted(Some(hash(admitted.as_bytes()))), "{why}");
+        }
+    }
+
+    #[test]
+    fn a_password_that_a_command_has_replaced_returns_only_if_it_is_given_afterwards() {
+        let run = |text: &[u8], now, rules: &str| {
+            let (mut stored, rules) = (decode(&TABLE, text, None).unwrap(), rules.split(' '));
+            let rules = Vec::from_iter(rules.map(|rule| Bytes::from(rule.to_owned())));
+            stored
+                .edit(UnixMillis(now), |users| users.get_mut(DEFAULT_USER).unwrap().apply_all(&TABLE, &rules))
+                .unwrap();
+            encode(&stored)
+        };
+        let start =
+            |text: &[u8], own, read_at| encode(&decode(&TABLE, text, Some(&setting(own, read_at))).unwrap());
+        let admitted = |text: &[u8]| {
+            let default = &decode(&TABLE, text, None).unwrap().users[DEFAULT_USER];
+            ["a", "b", "c"].into_iter().filter(|it| default.admits(Some(it.as_bytes()))).collect::<String>()
+        };
+        for first in [Bytes::from(EMPTY), start(EMPTY, "a", 1)] {
+            let added = run(&first, 10, ">b");
+            assert_eq!(admitted(&start(&added, "b", 5)), "b");
+            let replaced = run(&added, 20, "resetpass >c");
+            assert_eq!([15, 25].map(|read_at| admitted(&start(&replaced, "b", read_at))), ["c", "b"]);
+            assert_eq!(admitted(&start(&run(&added, 20, "nopass"), "b", 15)), "b");
+
+            let overridden = run(&start(&replaced, "c", 15), 30, "resetpass >a");
+            assert_eq!(admitted(&start(&overridden, "c", 40)), "a");
         }
     }
 
@@ -194,10 +252,10 @@ user default off sanitize-payload resetchannels -@all";
         #[test]
         fn all_accepted_rules_survive_storage(rules in prop::collection::vec(RULE, 0..60)) {
             let mut user = User::default();
-            let accepted: Vec<_> = rules.iter().filter(|rule| user.apply(rule.as_bytes()).is_ok()).collect();
+            let accepted: Vec<_> = rules.iter().filter(|rule| user.apply(&TABLE, rule.as_bytes()).is_ok()).collect();
             let users = Directory::from([(DEFAULT_USER.into(), user)]);
             let stored = Stored { users, setting: None, is_changed: false };
-            prop_assert!(decode(&encode(&stored), None) == Some(stored), "{accepted:?}");
+            prop_assert!(decode(&TABLE, &encode(&stored), None) == Some(stored), "{accepted:?}");
         }
     }
 }
