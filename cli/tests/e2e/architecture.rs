@@ -97,11 +97,19 @@ fn cyclic<T: Ord + Clone>(mut edges: BTreeSet<(T, T)>) -> BTreeSet<(T, T)> {
 }
 
 #[test]
-fn the_modules_of_the_binary_form_no_cycle() {
+fn the_modules_of_the_binary_and_of_the_session_form_no_cycle() {
     assert_eq!(cyclic([(0, 1), (1, 2), (2, 1), (2, 3), (3, 3)].into()), [(1, 2), (2, 1)].into());
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    for src in ["src", "../frontend/gateways/session/src"] {
+        let edges = imports_between_modules(&Path::new(env!("CARGO_MANIFEST_DIR")).join(src));
+        assert!(!edges.is_empty(), "{src} is gone");
+        assert_eq!(cyclic(edges), BTreeSet::new(), "{src}");
+    }
+}
+
+/// Returns each pair of top-level modules in `dir` of which the first imports from the second.
+fn imports_between_modules(dir: &Path) -> BTreeSet<(PathBuf, PathBuf)> {
     let top = |path: &Path| path.iter().take(1).collect::<PathBuf>();
-    let files: Vec<_> = sources(&dir).iter().map(|file| module_and_code(&dir, file)).collect();
+    let files: Vec<_> = sources(dir).iter().map(|file| module_and_code(dir, file)).collect();
     let modules: BTreeSet<_> = files.iter().map(|(module, _)| top(module)).collect();
     let mut edges = BTreeSet::new();
     for (module, code) in &files {
@@ -111,7 +119,7 @@ fn the_modules_of_the_binary_form_no_cycle() {
             edges.insert((top(module), top(&import)));
         }
     }
-    assert_eq!(cyclic(edges), BTreeSet::new());
+    edges
 }
 
 #[test]

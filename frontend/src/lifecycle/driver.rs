@@ -154,7 +154,7 @@ impl Driver {
                 () = self.shared.changed.notified() => {}
                 () = or_never(self.proposal.as_mut().map(|(_, decided)| decided)) => self.proposal = None,
                 () = or_never(self.upstream.as_mut().map(Upstream::changed)) => {}
-                order = gateway.reshardings.next() => self.take_order(order),
+                order = gateway.failover.reshardings().next() => self.take_order(order),
                 name = gateway.failover.ordered() => self.reconciler.order_successor(name),
                 Some(report) = calls.recv() => if !self.hear_call(report) { continue },
                 Some((id, polled)) = self.peers.polls.next() => if !self.hear_answer(id, polled.ok()) { continue },
@@ -225,10 +225,10 @@ impl Driver {
         let is_stalled = |silence| self.held.values().any(|held| held.cluster.are_disks_stalled(silence));
         let is_changing =
             self.clients.way == Way::Wait || self.instance.shards().is_some_and(|it| !it.map().is_served());
-        gateway
-            .stall
-            .set(gateway.stall.silence_min().is_some_and(is_stalled) || is_changing && self.workers.are_slow);
-        if gateway.stall.is_on() {
+        gateway.stall().set(
+            gateway.stall().silence_min().is_some_and(is_stalled) || is_changing && self.workers.are_slow,
+        );
+        if gateway.stall().is_on() {
             gateway.clients.wake_all();
         }
     }
@@ -518,7 +518,7 @@ impl Driver {
             || self.config.has_one_database
             || self.clients.knows_another
             || self.workers.know_another;
-        gateways.resp.freshness.is_shared.store(is_shared, Ordering::Relaxed);
+        gateways.resp.freshness().set_shared(is_shared);
         if verdict.is_catching_up {
             self.membership.membership().reread();
         } else {

@@ -147,7 +147,7 @@ impl Gateways {
             resp_address,
             master_names: self.resp.failover.master_names(),
             // The offset is rounded, so that the report does not change with every write.
-            next_offset: (self.resp.replication_offset() / OFFSET_GAP + 2) * OFFSET_GAP,
+            next_offset: (self.resp.replication().offset() / OFFSET_GAP + 2) * OFFSET_GAP,
             ..HandoverState::default()
         }
     }

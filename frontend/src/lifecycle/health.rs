@@ -65,7 +65,7 @@ impl Driver {
         let mut all: Vec<_> = self.others().chain([&self.report()]).flat_map(of_report).collect();
         // The leader comes first in every frontend's placement, so all name the same frontend in a tie.
         all.extend(settings::differences(&self.placement.frontends));
-        *gateway.symptoms.lock() = all;
+        gateway.failover.set_symptoms(all);
         self.note_reported_settings();
         if now >= self.health.logged_at + LOG_INTERVAL {
             self.health.log(gateway.conditions(), now);

@@ -1,7 +1,6 @@
 //! Tells this frontend's gateways where the shards and the other frontends are.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use tercet_common::Incarnation;
 use tercet_coordinator::shards::{Neighbour, ShardMap, ShardOwner, Shards};
@@ -20,7 +19,7 @@ impl Driver {
     pub(super) fn update_map(&self, ring: &RingConfig) {
         let gateway = &self.instance.gateways.resp;
         self.held.values().for_each(|held| held.cluster.set_shards_here(self.held.len()));
-        gateway.freshness.has_fenced.store(self.held.values().all(|held| held.has_fenced), Ordering::Release);
+        gateway.freshness().set_fenced(self.held.values().all(|held| held.has_fenced));
         gateway.failover.set_standby(self.claim.is_some() && self.held.is_empty());
         if ring.resharding.is_some() {
             gateway.failover.set_resharded();

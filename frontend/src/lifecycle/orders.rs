@@ -4,7 +4,8 @@
 use std::time::{Duration, Instant};
 
 use tercet_membership::reconciler::CLOSE_TIMEOUT;
-use tercet_session::resharding::Order;
+use tercet_session::orders::Order;
+use tercet_session::resharding::reshard;
 
 use super::Driver;
 
@@ -33,7 +34,7 @@ impl Driver {
         self.setting_tried_at = Some(Instant::now());
         let gateway = gateway.clone();
         tokio::spawn(async move {
-            if let Err(reason) = gateway.reshard(count.into()).await {
+            if let Err(reason) = reshard(&gateway, count.into()).await {
                 tracing::error!(reason, "the setting `shards` cannot be followed; will try again");
             }
         });

@@ -80,7 +80,7 @@ impl Driver {
     /// a new setting drops those.
     pub(super) fn own_retention(&self) -> Keeping {
         let (gateway, config) = (&self.instance.gateways.resp, &self.config);
-        let is_ordered = |name: &str| gateway.parameters.lock().contains_key(name);
+        let is_ordered = |name: &str| gateway.lock_parameters().contains_key(name);
         let present = gateway.hub().size_limit().settings();
         let policy = if is_ordered("maxmemory-policy") { present.policy } else { config.eviction_policy };
         let limit =
@@ -126,7 +126,7 @@ impl Driver {
 
         let gateway = &self.instance.gateways.resp;
         // CONFIG SET is an order for the cluster, and not a setting of one machine.
-        let ordered = gateway.parameters.lock();
+        let ordered = gateway.lock_parameters();
         let present = gateway.hub().size_limit().settings();
         let mut wanted = present;
         let has_own_policy = !ordered.contains_key("maxmemory-policy");

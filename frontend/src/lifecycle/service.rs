@@ -15,6 +15,7 @@ use tercet_proto::frontends::{
 };
 use tercet_proto::v1::{Padding, ScanReply, ScanRequest};
 use tercet_proto::{MESSAGE_BYTES_MAX, life};
+use tercet_session::confirmation::confirm;
 use tercet_session::freshness::Cached;
 use tercet_session::gateway::Gateway;
 use tercet_session::neighbours::documents;
@@ -96,10 +97,10 @@ impl Frontend for Service {
         self.run(async move {
             // A subscriber whose user was deleted must not get these. The sender has confirmed its users.
             if gateway.users.digest() != request.get_ref().users {
-                let confirmed = gateway.confirm(Cached::Users, Instant::now()).await;
+                let confirmed = confirm(&gateway, Cached::Users, Instant::now()).await;
                 confirmed.map_err(|failure| Status::unavailable(failure.line()))?;
             }
-            gateway.senders.receive(gateway.hub(), request.into_inner());
+            gateway.receive_published(request.into_inner());
             Ok(Response::new(Done {}))
         })
         .await

@@ -17,6 +17,7 @@ use tercet_ring::shards::plan::Stage;
 use tercet_ring::{Partitions, RingConfig};
 use tercet_session::gateway::Gateway;
 use tercet_session::resharding::check_databases;
+use tercet_session::resharding::check_sites;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -124,7 +125,7 @@ impl TenureHandle {
         cluster.set_stalled(is_stalled);
         if is_stalled {
             let are_well = workers.are_alive && !workers.are_slow && cluster.unavailable_partitions() == 0;
-            self.watchdog.explain(!are_well || gateway.scripting.running().busy(|_| true).is_some());
+            self.watchdog.explain(!are_well || gateway.scripting().running().busy(|_| true).is_some());
         }
     }
 }
@@ -164,7 +165,7 @@ impl Task {
             () = background::run(cluster, coordinator, &self.membership, ring, &tasks, &stopped) => {}
             () = self.serve(endings) => self.enter(Stage::Released),
             () = cluster.recovered().then(|()| self.gateways.resp.indexes.serve(coordinator)) => {}
-            () = cluster.recovered().then(|()| self.gateways.resp.replicate(cluster.spool())) => {}
+            () = cluster.recovered().then(|()| self.gateways.resp.replication().serve(cluster.spool())) => {}
             () = self.states.closed() => {}
         }
         archive.abort();
@@ -242,7 +243,7 @@ impl Task {
             let turn =
                 coordinator.excluding(vec![Databases::OTHERS]).await.map_err(|error| error.to_string())?;
             if self.is_only() {
-                self.gateways.resp.check_sites().await?;
+                check_sites(&self.gateways.resp).await?;
                 check_databases(coordinator).await?;
             }
             let closed = cluster.close_log();

@@ -20,6 +20,7 @@ pub mod intake;
 mod limit;
 mod pacer;
 mod queue;
+mod stall;
 #[cfg(test)]
 mod tests;
 mod usage;
@@ -44,6 +45,7 @@ pub use self::input::{Input, PARTIAL_BYTES_FREE};
 use self::limit::Limit;
 use self::pacer::Pacer;
 use self::queue::{Queue, TurnShare};
+pub use self::stall::Stall;
 
 /// The cost of a full turn, in bytes. A single command may cost more.
 const TURN_COST: usize = 16 * 1024;

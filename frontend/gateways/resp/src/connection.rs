@@ -555,7 +555,7 @@ impl<S: Transport> Connection<S> {
     fn poll_read(&mut self, cx: &mut Context<'_>) -> bool {
         // While a command is blocked or paused, reading tells whether the client is still there.
         let (client, gateway) = (&self.registration.client, &self.dispatcher.gateway);
-        let all_input = gateway.budgets.input();
+        let all_input = gateway.budgets().input();
         let has_time = || match self.input.len() {
             ..READ_BYTES => client.is_paused() || client.is_blocked(),
             bytes => bytes < BLOCKED_INPUT_BYTES_MAX && client.is_blocked() && !all_input.is_crowded(),
@@ -710,14 +710,14 @@ impl<S: Transport> Connection<S> {
         };
         let before = std::mem::replace(&mut self.partial_bytes, partial);
         if partial != before {
-            self.dispatcher.gateway.budgets.input().change(before, partial);
+            self.dispatcher.gateway.budgets().input().change(before, partial);
         }
     }
 }
 
 impl<S> Drop for Connection<S> {
     fn drop(&mut self) {
-        self.dispatcher.gateway.budgets.input().change(self.partial_bytes, 0);
+        self.dispatcher.gateway.budgets().input().change(self.partial_bytes, 0);
     }
 }
 

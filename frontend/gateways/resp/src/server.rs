@@ -89,7 +89,7 @@ pub async fn sample(gateway: Arc<Gateway>) {
     loop {
         ticks.tick().await;
         gateway.stats.sample(Instant::now());
-        if let seconds @ 1.. = gateway.idle_seconds_max.load(Ordering::Relaxed) {
+        if let seconds @ 1.. = gateway.clients.idle_seconds_max() {
             gateway.clients.kill_idle(Duration::from_secs(seconds));
         }
     }
@@ -134,7 +134,7 @@ pub fn admit(gateway: &Gateway, peer: &Peer) -> Result<(), Bytes> {
 /// metric, or `None` to let it in. As in Redis, protected mode looks at the client's address, so
 /// local clients are served on any bound address.
 fn refusal(gateway: &Gateway, peer: &Peer) -> Option<(Bytes, &'static str)> {
-    if gateway.clients.len() >= gateway.clients_max.load(Ordering::Relaxed) {
+    if gateway.clients.len() >= gateway.clients.len_max() {
         return Some((TOO_MANY_CLIENTS.into(), "limit"));
     }
     // Until the users have been read, the connection decides this at its first command.
@@ -151,7 +151,7 @@ pub fn report(end: End, remote: &str, gateway: &Gateway) {
             refused("protocol");
         }
         End::CrossProtocol => {
-            if gateway.may_warn_of_http() {
+            if gateway.clients.may_warn_of_http() {
                 tracing::warn!(%remote, "possible attack: a client sent an HTTP request to the RESP port");
             }
             refused("protocol");

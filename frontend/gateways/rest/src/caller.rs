@@ -121,7 +121,7 @@ impl Caller {
         let mut received = self.receive_up_to(body, self.app.gateway.command_bytes_max()).await?;
         let elements = memchr::memchr_iter(b',', &received.value).count();
         received.reserved.add_leaving_room(
-            self.app.gateway.budgets.memory(),
+            self.app.gateway.budgets().memory(),
             received.value.len() + elements * ELEMENT_BYTES,
         )?;
         Ok(received)
@@ -135,7 +135,7 @@ impl Caller {
             // needed another, two frontends could wait for each other.
             Some(None) => &Arc::new(Semaphore::new(1)),
         };
-        body::receive(body, bytes_max, self.app.body_time, self.app.gateway.budgets.memory(), body_permits)
+        body::receive(body, bytes_max, self.app.body_time, self.app.gateway.budgets().memory(), body_permits)
             .await
     }
 
@@ -169,7 +169,7 @@ impl Caller {
     ) -> Result<Permit, Problem> {
         // The dispatcher would refuse the command too, but without naming the key.
         self.permit(command, key)?;
-        let entry = self.app.gateway.table.find(command.as_bytes()).expect("it has been permitted");
+        let entry = self.app.gateway.table().find(command.as_bytes()).expect("it has been permitted");
         let words = [command.into()].into_iter().chain(key.map(Key::bytes)).collect();
         let exchange = self.exchange(key.map_or(self.database, Key::database));
         Ok(Box::pin(exchange.permit(entry, words, value_bytes)).await?)
@@ -217,7 +217,7 @@ impl Caller {
         database: Database,
     ) -> Result<(), Denial> {
         let Identity { account, is_provisional } = &self.identity;
-        let entry = self.app.gateway.table.find(command.as_bytes());
+        let entry = self.app.gateway.table().find(command.as_bytes());
         let entry = entry.filter(|entry| !is_provisional || entry.is(Property::Diagnostic));
         let words: SmallVec<Bytes, 3> = command.split('|').map(Bytes::from).chain(argument).collect();
         account.check(entry.ok_or(Denial::Command(command))?, &words, database)

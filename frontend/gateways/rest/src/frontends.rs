@@ -3,6 +3,7 @@
 use axum::response::{IntoResponse, Response};
 use http::{StatusCode, Uri, header};
 use tercet_config::NEEDS_A_CLUSTER;
+use tercet_session::resharding;
 
 use super::caller::Caller;
 use super::kv::TEXT;
@@ -40,10 +41,7 @@ pub(super) async fn reshard(caller: Caller, target: Uri) -> Result<Response, Pro
     let count =
         path::parameter(&target, "count")?.and_then(|count| str::from_utf8(&count).ok()?.parse().ok());
     let count = count.ok_or_else(|| Problem::bad_request("the parameter `count` has to be a number"))?;
-    caller
-        .app
-        .gateway
-        .reshard(count)
+    resharding::reshard(&caller.app.gateway, count)
         .await
         .map_err(|reason| Problem::new(Kind::ReshardingRefused, reason))?;
     Ok((StatusCode::ACCEPTED, [(header::CONTENT_TYPE, TEXT)], "The change has begun.\n").into_response())

@@ -16,7 +16,7 @@ pub(super) fn collect(app: &App) {
     app.process.collect();
     // Prometheus's `rate` misses the first events of a counter that was not exported at zero.
     LazyLock::force(&ACTIVITY);
-    for entry in app.gateway.table.entries() {
+    for entry in app.gateway.table().entries() {
         if app.gateway.stats.command(entry.id).histogram().is_some() {
             m::COMMAND_INFO.gauge(&[entry.name, entry.spec.group]).set(1.0);
         }
@@ -26,7 +26,7 @@ pub(super) fn collect(app: &App) {
     for (label, kind) in [("channel", Kind::Channel), ("pattern", Kind::Pattern), ("shard", Kind::Shard)] {
         m::PUBSUB_CHANNELS.gauge(&[label]).set(hub.channels().count(kind) as f64);
     }
-    let replication = app.gateway.replication();
+    let replication = app.gateway.replication().status();
     m::FOLLOWERS.gauge(&[]).set(replication.followers.len() as f64);
     let slowest_ms = replication.followers.iter().map(|follower| follower.lag_ms).max().unwrap_or(0);
     m::REPLICATION_LAG.gauge(&["followers"]).set(slowest_ms as f64 / 1000.0);

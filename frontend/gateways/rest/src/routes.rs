@@ -13,6 +13,7 @@ use axum::routing::{MethodRouter, delete, get, post, put};
 use http::{HeaderValue, header};
 use tercet_coordinator::shards::ShardGuard;
 use tercet_coordinator::{Loading, OpError};
+use tercet_session::confirmation::confirm;
 use tercet_session::freshness::{CHECK_AGE_MAX, Cached};
 use tercet_session::gateway::Gateway;
 use tercet_users::DIAGNOSTIC_WAIT;
@@ -183,7 +184,7 @@ async fn run(app: &App, endpoint: Endpoint, request: Request, next: Next) -> Res
     tokio::select! {
         biased;
         response = super::traced::run(app.gateway.config.trace_sample, endpoint, request, next) => response,
-        () = app.gateway.stall.outlasts(), if writes => refuse(endpoint, OpError::Uncertain.into()),
+        () = app.gateway.stall().outlasts(), if writes => refuse(endpoint, OpError::Uncertain.into()),
     }
 }
 
@@ -195,10 +196,10 @@ async fn confirm_users(
     guard: Option<ShardGuard>,
 ) -> Result<(), OpError> {
     use Endpoint as E;
-    if !gateway.freshness.is_shared() || !gateway.users.is_loaded() || endpoint.is_open() {
+    if !gateway.freshness().is_shared() || !gateway.users.is_loaded() || endpoint.is_open() {
         return Ok(());
     }
-    let confirm = |since| gateway.confirm(Cached::Users, since);
+    let confirm = |since| confirm(gateway, Cached::Users, since);
     let confirmed = match (endpoint, guard) {
         _ if is_diagnostic(endpoint) => {
             let _ = tokio::time::timeout(DIAGNOSTIC_WAIT, confirm(Instant::now() - CHECK_AGE_MAX)).await;

@@ -2,39 +2,24 @@
 
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Instant;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use tercet_commands::{Call, CommandError, Flag, Property};
 use tercet_common::Database;
 use tercet_coordinator::{Loading, OpError};
-use tercet_messaging::channels::Kind;
 use tercet_messaging::inbox::Viewer;
 use tercet_runner::Failure;
 use tercet_table::Entry;
 use tercet_users::{Account, Denial, log};
 
-use super::clients::Client;
-use super::command::connection::describe_client;
-use super::freshness::{Cached, Confirmation, Demand, uses_functions};
+use super::confirmation::Confirmation;
+use super::description::client_info;
+use super::discovery;
+use super::freshness::{Cached, Demand, uses_functions};
 use super::gateway::Gateway;
-use super::routing::commands_of;
-use super::{Session, discovery};
+use super::state::{Session, commands_of};
 
 const LOADING: Failure = Failure::Op(OpError::Loading(Loading::Users));
-
-/// The state of a connection whose login has yet to be checked against the stored users, because it was opened before
-/// they were read, or with a certificate that names a user.
-#[derive(Default)]
-pub struct Provisional {
-    /// The password with which the client has logged in, kept to be checked again against the stored users.
-    pub password: Option<Bytes>,
-    awaits_certificate: bool,
-    /// The check for [`Session::poll_certificate`], which has no command to keep it.
-    confirmation: Confirmation,
-    loading: Option<BoxFuture<'static, Result<(), Failure>>>,
-}
 
 impl Session {
     /// Returns the filter for the names of keys that this session is shown, whatever their database.
@@ -66,18 +51,6 @@ impl Session {
         }
         self.act_as(account, true);
         Ok(())
-    }
-
-    /// Gives the session the login of a new connection: it acts as `default`, and is authenticated only if
-    /// that user needs no password. If its certificate names a user, its next command logs it in as that one.
-    pub(super) fn log_out(&mut self, gateway: &Gateway) {
-        let awaits_certificate = gateway.users.trusts(&self.client.peer.certified_names);
-        self.provisional = (awaits_certificate || !gateway.users.is_loaded())
-            .then(|| Box::new(Provisional { awaits_certificate, ..Provisional::default() }));
-        let is_open =
-            !gateway.demands_password() && gateway.protected_mode_refusal(&self.client.peer).is_none();
-        self.act_as(gateway.users.default_account().clone(), is_open);
-        self.unconfirmed_since = (self.authenticated && gateway.freshness.is_shared()).then(Instant::now);
     }
 
     /// Returns whether the client's certificate has yet to be compared with the users.
@@ -117,12 +90,6 @@ impl Session {
     pub fn is_provisional(&self, gateway: &Gateway) -> bool {
         self.provisional.is_some()
             || self.unconfirmed_since.is_some_and(|since| !gateway.freshness.was_open(since))
-    }
-
-    pub fn act_as(&mut self, account: Arc<Account>, authenticated: bool) {
-        self.client.labels.lock().user = account.name.clone();
-        *self.client.inbox.viewer.lock() = Viewer::new(account.clone());
-        (self.account, self.authenticated, self.unconfirmed_since) = (account, authenticated, None);
     }
 
     /// Polls whether the connection is logged in and permitted to start or queue this command, and fails if it is
@@ -279,39 +246,4 @@ impl Session {
 pub(super) fn guard(account: Arc<Account>, entry: &'static Entry, words: Vec<Bytes>, call: Call) -> Call {
     let database = call.keys.first().map(|used| used.key.database()).unwrap_or_default();
     call.checked_by(move || account.check(entry, &words, database).map_err(|it| it.error(&account.name)))
-}
-
-/// Whether a client may keep its subscription to the channel or pattern `name` after the users have changed, or
-/// after it has moved to another frontend.
-pub fn may_stay_subscribed(
-    gateway: &Gateway,
-    client: &Client,
-    account: &Account,
-    kind: Kind,
-    name: &[u8],
-) -> bool {
-    account.user().allows_channel(name, kind == Kind::Pattern)
-        || discovery::allows_subscription(gateway, client, kind, name)
-}
-
-/// Disconnects the clients of deleted users, and those subscribed to a channel they have lost.
-pub(super) fn disconnect_revoked(gateway: &Gateway) {
-    for client in gateway.clients.all() {
-        let name = client.labels.lock().user.clone();
-        let may_stay = gateway.users.get(&name).is_some_and(|account| {
-            Kind::ALL.into_iter().all(|kind| {
-                let names = client.inbox.subscriptions.names(kind);
-                names.iter().all(|name| may_stay_subscribed(gateway, &client, &account, kind, name))
-            })
-        });
-        if !may_stay {
-            client.kill();
-        }
-    }
-}
-
-pub(super) fn client_info(gateway: &Gateway, client: &Client) -> String {
-    let mut line = String::new();
-    describe_client(client, gateway, &mut line);
-    line.trim_end().to_owned()
 }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tercet_commands::{CommandError, Property, Reply};
+use tercet_common::UnixMillis;
 use tercet_config::CertifiedNames;
 use tercet_coordinator::OpError;
 use tercet_hub::Hub;
@@ -305,11 +306,49 @@ pub struct Clients {
     hub: Hub,
     last_id: AtomicU64,
     by_id: Mutex<BTreeMap<u64, Arc<Client>>>,
+    /// The maximum number of connected clients: the parameter `maxclients`.
+    len_max: AtomicUsize,
+    /// The time in seconds after which an idle client is disconnected: the parameter `timeout`. 0 means never.
+    idle_seconds_max: AtomicU64,
+    /// When an HTTP request on the RESP port was last logged, in Unix seconds.
+    http_warned_at: AtomicI64,
 }
 
 impl Clients {
-    pub fn new(hub: Hub) -> Self {
-        Self { hub, last_id: AtomicU64::new(0), by_id: Mutex::default() }
+    pub fn new(hub: Hub, len_max: usize) -> Self {
+        Self {
+            hub,
+            last_id: AtomicU64::new(0),
+            by_id: Mutex::default(),
+            len_max: len_max.into(),
+            idle_seconds_max: AtomicU64::new(0),
+            http_warned_at: AtomicI64::new(0),
+        }
+    }
+
+    pub fn len_max(&self) -> usize {
+        self.len_max.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_len_max(&self, len: usize) {
+        self.len_max.store(len, Ordering::Relaxed);
+    }
+
+    pub fn idle_seconds_max(&self) -> u64 {
+        self.idle_seconds_max.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_idle_seconds_max(&self, seconds: u64) {
+        self.idle_seconds_max.store(seconds, Ordering::Relaxed);
+    }
+
+    /// Whether to log a warning about an HTTP request on the RESP port. As in Redis, it returns `true` at most once
+    /// a minute, since every page load makes many requests.
+    pub fn may_warn_of_http(&self) -> bool {
+        let (now, last) = (UnixMillis::now().0 / 1000, self.http_warned_at.load(Ordering::Relaxed));
+        let claim =
+            || self.http_warned_at.compare_exchange(last, now, Ordering::Relaxed, Ordering::Relaxed).is_ok();
+        now - last >= 60 && claim()
     }
 
     /// Enters a client; it leaves when the guard is dropped.

@@ -28,20 +28,21 @@ use tercet_table::{Entry, Overlap, Run};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::stages::{Admitted, Attempt, Stop};
-pub use self::stall::Stall;
 use super::access::guard;
 use super::blocked::Blocked;
 use super::command::SessionContext;
+use super::command::pubsub::end_shard_subscription;
 use super::command::table::session_handler;
+use super::confirmation::Confirmation;
 use super::failover::HOLD;
-use super::freshness::Confirmation;
 use super::gateway::{Gateway, unix_seconds};
+use super::monitor;
 use super::pipeline::{Call, Disposition, Footprint, Pipeline, Slot};
 use super::routing::following::Restart;
 use super::routing::{Routing, Search, ShardHold};
 use super::slowlog::Words;
+use super::state::Session;
 use super::stats::CommandResult;
-use super::{Session, monitor};
 
 /// The size of a command's arguments, in bytes, above which it runs on a thread of its own.
 const INLINE_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -341,8 +342,12 @@ impl Dispatcher {
     /// Ends the client's subscriptions to shard channels that have gone to another frontend. Must
     /// be called whenever the client is woken.
     pub fn follow_channels(&mut self) {
-        if self.session.is_subscribed {
-            self.routing.follow_channels(&self.gateway, &mut self.session);
+        if !self.session.is_subscribed {
+            return;
+        }
+        for name in self.routing.departed_channels(&self.gateway, &self.session) {
+            end_shard_subscription(self.gateway.hub(), &self.session.client.inbox, name);
+            self.session.is_subscribed = self.session.client.is_subscribed();
         }
     }
 
@@ -631,11 +636,11 @@ impl Dispatcher {
 
     fn note_slowness(&self, call: &Call, reply: &Reply, took: Duration) {
         let gateway = &self.gateway;
-        if gateway.latency.threshold_ms() > 0 {
+        if gateway.stats.latency.threshold_ms() > 0 {
             let fast = call.entry.is_some_and(|entry| entry.has(Flag::Fast));
-            gateway.latency.record(if fast { "fast-command" } else { "command" }, took, unix_seconds());
+            gateway.stats.latency.record(if fast { "fast-command" } else { "command" }, took, unix_seconds());
         }
-        if gateway.slowlog.is_slow(took) {
+        if gateway.stats.slowlog.is_slow(took) {
             let name = self.session.client.labels.lock().name.clone();
             // As in Redis, a transaction is logged as its commands. They share its time.
             let (commands, took) = match (call.runs_queue(), reply) {
@@ -643,8 +648,8 @@ impl Dispatcher {
                 (true, Reply::Array(replies)) => (&*call.words.queued, took / replies.len().max(1) as u32),
                 (true, _) => return,
             };
-            for words in commands.iter().filter(|_| gateway.slowlog.is_slow(took)) {
-                gateway.slowlog.push(
+            for words in commands.iter().filter(|_| gateway.stats.slowlog.is_slow(took)) {
+                gateway.stats.slowlog.push(
                     took,
                     words,
                     self.session.client.peer.address().to_owned(),

@@ -11,7 +11,22 @@ use redis_protocol::{resp2, resp3};
 use smallvec::SmallVec;
 use tercet_commands::{Message, Reply, double};
 
-use crate::Version;
+/// The protocol version that HELLO chose.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Version {
+    #[default]
+    Resp2,
+    Resp3,
+}
+
+impl Version {
+    pub fn number(self) -> i64 {
+        match self {
+            Self::Resp2 => 2,
+            Self::Resp3 => 3,
+        }
+    }
+}
 
 /// Appends one reply, with all its nested items, to `out` in the given version of RESP.
 pub fn encode(reply: &Reply, version: Version, out: &mut BytesMut) {

@@ -20,13 +20,13 @@ use tercet_table::Entry;
 use tercet_users::Account;
 use tokio::time::Sleep;
 
-use super::Session;
 use super::blocked::Interrupted;
 use super::clients::{Peer, Registration, Unblock};
 use super::dispatch::{Command, Dispatcher, Permit};
 use super::encode::reply_bytes;
 use super::gateway::Gateway;
 use super::pipeline::Disposition;
+use super::state::Session;
 
 /// A session that runs the commands of one request, such as an HTTP request, through the
 /// dispatcher. Dropping it ends the session, and with it a command that is blocked.

@@ -6,7 +6,10 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tercet_commands::Message;
 use tercet_coordinator::status::FrontendStatus;
+use tercet_monitoring::symptom::Symptom;
 use tokio::sync::Notify;
+
+use crate::orders::Orders;
 
 /// The interval at which a command is retried while [`Failover::holds`] keeps it from starting.
 pub const HOLD: Duration = Duration::from_millis(2);
@@ -23,6 +26,7 @@ pub struct Failover {
     own_name: Mutex<String>,
     is_leaving: AtomicBool,
     has_left: AtomicBool,
+    is_draining: AtomicBool,
     origin: Origin,
     /// The time after which commands are held back, in milliseconds after `origin`, plus one, or 0
     /// for never. See [`Self::trust_until`].
@@ -38,6 +42,9 @@ pub struct Failover {
     pub announced: Mutex<Vec<Message>>,
     successor: Mutex<String>,
     ordered: Notify,
+    reshardings: Orders,
+    /// The symptoms of all frontends that this one hears of.
+    symptoms: Mutex<Vec<Symptom>>,
 }
 
 #[derive(smart_default::SmartDefault)]
@@ -92,6 +99,16 @@ impl Failover {
         self.has_left.load(Ordering::SeqCst)
     }
 
+    /// Begins the shutdown. The caller must wake the connections.
+    pub(crate) fn drain(&self) {
+        self.is_draining.store(true, Ordering::Release);
+    }
+
+    #[inline]
+    pub(crate) fn is_draining(&self) -> bool {
+        self.is_draining.load(Ordering::Acquire)
+    }
+
     /// Sets the time until which this frontend assumes that it is still active; `None` means
     /// indefinitely. Commands wait after that time, unless this is called again.
     ///
@@ -143,6 +160,18 @@ impl Failover {
 
     pub fn set_last_peer(&self, address: &str) {
         *self.last_peer.lock() = Some(address.to_owned());
+    }
+
+    pub(crate) fn symptoms(&self) -> Vec<Symptom> {
+        self.symptoms.lock().clone()
+    }
+
+    pub fn set_symptoms(&self, symptoms: Vec<Symptom>) {
+        *self.symptoms.lock() = symptoms;
+    }
+
+    pub fn reshardings(&self) -> &Orders {
+        &self.reshardings
     }
 
     pub fn master_names(&self) -> Vec<String> {

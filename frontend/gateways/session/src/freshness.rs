@@ -1,24 +1,14 @@
 //! Keeps a frontend from acting on users or functions that another one has changed. The rules and their
 //! reasons: `docs/protocol/shards.md#users-and-functions`.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::FutureExt;
-use tercet_commands::{CodeSource, Flag, Property, Reply};
-use tercet_common::{Ballot, Database};
-use tercet_coordinator::document::Document;
-use tercet_coordinator::{Loading, OpError};
-use tercet_core::transactions::names;
-use tercet_runner::{Failure, Pending, atomic};
+use tercet_commands::{CodeSource, Flag, Property};
+use tercet_common::Ballot;
+use tercet_runner::Failure;
 use tercet_table::Entry;
-use tercet_users::DIAGNOSTIC_WAIT;
-
-use super::access::disconnect_revoked;
-use super::gateway::Gateway;
 
 /// How long one check of the stored users or functions remains valid for commands without keys.
 pub const CHECK_AGE_MAX: Duration = Duration::from_millis(20);
@@ -33,9 +23,9 @@ pub enum Cached {
 /// nanoseconds after `origin`, and 0 means never.
 pub struct Freshness {
     /// Whether there may be another frontend. Otherwise nothing has to be checked.
-    pub is_shared: AtomicBool,
+    is_shared: AtomicBool,
     /// Whether the workers refuse all earlier frontends of this one's shards.
-    pub has_fenced: AtomicBool,
+    has_fenced: AtomicBool,
     origin: Instant,
     /// The time up to which each copy is known to have every stored change, indexed by [`Cached`].
     as_of: [AtomicU64; 2],
@@ -52,6 +42,18 @@ struct LastCheck {
     failed: Option<(Instant, Failure)>,
 }
 
+/// The outcome of a check that has brought a copy up to date.
+pub(crate) struct Checked {
+    /// The version of the stored document, or `None` if there is no document.
+    pub(crate) version: Option<Ballot>,
+    /// Whether the users were checked, and `default` needs no password.
+    pub(crate) is_open: bool,
+}
+
+/// The values that [`Freshness::as_of`] had at one moment.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Reading([u64; 2]);
+
 impl Freshness {
     pub(super) fn new() -> Self {
         let (is_shared, has_fenced, as_of, open_as_of, checks) = Default::default();
@@ -60,6 +62,55 @@ impl Freshness {
 
     pub fn is_shared(&self) -> bool {
         self.is_shared.load(Ordering::Relaxed)
+    }
+
+    pub fn set_shared(&self, is_shared: bool) {
+        self.is_shared.store(is_shared, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_fenced(&self) -> bool {
+        self.has_fenced.load(Ordering::Acquire)
+    }
+
+    pub fn set_fenced(&self, has_fenced: bool) {
+        self.has_fenced.store(has_fenced, Ordering::Release);
+    }
+
+    /// Returns how current the copies are at this moment.
+    pub(crate) fn reading(&self) -> Reading {
+        Reading(self.as_of.each_ref().map(|as_of| as_of.load(Ordering::Acquire)))
+    }
+
+    /// Like [`Self::covers`], but for the time at which `reading` was taken.
+    pub(crate) fn covered(&self, reading: Reading, cached: Cached, since: Instant) -> bool {
+        !self.is_shared() || reading.0[cached as usize] >= self.moment(since)
+    }
+
+    /// Makes [`Self::covers`] hold, unless another caller does so first. `check` gets the stored version that the copy
+    /// had at the last check, and has to bring the copy up to date.
+    pub(crate) async fn confirm<F: Future<Output = Result<Checked, Failure>>>(
+        &self,
+        (cached, since): (Cached, Instant),
+        asked_at: Instant,
+        check: impl FnOnce(Option<Option<Ballot>>) -> F,
+    ) -> Result<(), Failure> {
+        let last = &mut *self.checks[cached as usize].lock().await;
+        if self.covers(cached, since) {
+            return Ok(());
+        }
+        // In an outage, clients would time out one by one.
+        if let Some((_, failure)) = last.failed.as_ref().filter(|(at, _)| *at > asked_at) {
+            return Err(failure.clone());
+        }
+        let began = self.moment(Instant::now());
+        let checked = check(last.version).await;
+        let checked = checked.inspect_err(|failure| last.failed = Some((Instant::now(), failure.clone())))?;
+        last.version = Some(checked.version);
+        if checked.is_open {
+            self.open_as_of.store(began, Ordering::Release);
+        }
+        self.as_of[cached as usize].store(began, Ordering::Release);
+        Ok(())
     }
 
     fn moment(&self, at: Instant) -> u64 {
@@ -75,54 +126,6 @@ impl Freshness {
     /// Whether the stored user `default` is known to have needed no password at the time `since` or later.
     pub(super) fn was_open(&self, since: Instant) -> bool {
         self.open_as_of.load(Ordering::Acquire) >= self.moment(since)
-    }
-}
-
-impl Gateway {
-    /// Brings the copy of the users or functions up to date as of `since`, so that
-    /// [`Freshness::covers`] holds. The check goes on even if the result is dropped.
-    pub fn confirm(self: &Arc<Self>, cached: Cached, since: Instant) -> Pending {
-        if self.freshness.covers(cached, since) {
-            return Pending::Ready(Reply::OK);
-        }
-        let (this, asked_at) = (self.clone(), Instant::now());
-        atomic::start(async move {
-            let last = &mut *this.freshness.checks[cached as usize].lock().await;
-            match &last.failed {
-                _ if this.freshness.covers(cached, since) => {}
-                // In an outage, clients would time out one by one.
-                Some((at, failure)) if *at > asked_at => return Err(failure.clone()),
-                _ => {
-                    let checked = this.check(cached, &mut last.version).await;
-                    checked.inspect_err(|failure| last.failed = Some((Instant::now(), failure.clone())))?;
-                }
-            }
-            Ok(Reply::OK)
-        })
-    }
-
-    async fn check(&self, cached: Cached, known: &mut Option<Option<Ballot>>) -> Result<(), Failure> {
-        let began = self.freshness.moment(Instant::now());
-        let (database, name, cause) = match cached {
-            Cached::Users => (Database::SHARED, names::USERS, Loading::Users),
-            Cached::Functions => (Database::SCRIPTS, names::FUNCTIONS, Loading::Functions),
-        };
-        let version = Document::version(&self.coordinator, database, name).await;
-        let version =
-            Some(version.map_err(|error| {
-                if let OpError::Busy(_) = error { error } else { OpError::Loading(cause) }
-            })?);
-        match cached {
-            _ if version == *known => {}
-            Cached::Users => self.users.refresh().await.map(|()| disconnect_revoked(self))?,
-            Cached::Functions => self.scripting.functions().refresh().await?,
-        }
-        *known = version;
-        if cached == Cached::Users && !self.demands_password() {
-            self.freshness.open_as_of.store(began, Ordering::Release);
-        }
-        self.freshness.as_of[cached as usize].store(began, Ordering::Release);
-        Ok(())
     }
 }
 
@@ -160,73 +163,6 @@ impl Demand {
             "connection" if !entry.has(Flag::Admin) => Self::Nothing,
             _ => Self::Recent,
         }
-    }
-}
-
-/// The state of the checks of users and functions that one command waits for. After each check, all
-/// of the command's permissions are evaluated again.
-#[derive(Default)]
-pub(super) struct Confirmation {
-    arrived_at: Option<Instant>,
-    under_way: Option<Pending>,
-    has_tried: bool,
-    /// The values of [`Freshness::as_of`] from before the command's permissions were evaluated. Another
-    /// thread may raise the originals right afterwards.
-    as_of: [u64; 2],
-}
-
-impl Confirmation {
-    /// Polls the check that is under way, and is ready once there is none. Must be called before
-    /// each evaluation of the command's permissions.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>, freshness: &Freshness) -> Poll<Result<(), Failure>> {
-        if let Some(check) = &mut self.under_way {
-            let checked = ready!(check.poll_unpin(cx));
-            self.under_way = None;
-            checked?;
-        }
-        self.as_of = freshness.as_of.each_ref().map(|as_of| as_of.load(Ordering::Acquire));
-        Poll::Ready(Ok(()))
-    }
-
-    /// Returns `Ready` if the copy of the users or functions is as current as `demand` requires.
-    /// Otherwise it begins a check, and returns `Pending`.
-    pub(super) fn demand(
-        &mut self,
-        cx: &Context<'_>,
-        gateway: &Arc<Gateway>,
-        cached: Cached,
-        demand: Demand,
-    ) -> Poll<()> {
-        if demand == Demand::Nothing
-            || demand == Demand::IfPossible && std::mem::replace(&mut self.has_tried, true)
-        {
-            return Poll::Ready(());
-        }
-        let arrived_at = *self.arrived_at.get_or_insert_with(Instant::now);
-        let since = if demand == Demand::Exact { arrived_at } else { arrived_at - CHECK_AGE_MAX };
-        let polled = self.since(cx, gateway, cached, since);
-        if let Some(check) = self.under_way.take_if(|_| demand == Demand::IfPossible) {
-            self.under_way =
-                Some(Pending::later(tokio::time::timeout(DIAGNOSTIC_WAIT, check).map(|_| Ok(Reply::OK))));
-        }
-        polled
-    }
-
-    /// Returns `Ready` if the copy had every change stored before `since` when the permissions were
-    /// evaluated. Otherwise it begins a check, and returns `Pending`.
-    pub(super) fn since(
-        &mut self,
-        cx: &Context<'_>,
-        gateway: &Arc<Gateway>,
-        cached: Cached,
-        since: Instant,
-    ) -> Poll<()> {
-        if !gateway.freshness.is_shared() || self.as_of[cached as usize] >= gateway.freshness.moment(since) {
-            return Poll::Ready(());
-        }
-        self.under_way = Some(gateway.confirm(cached, since));
-        cx.waker().wake_by_ref();
-        Poll::Pending
     }
 }
 

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tercet_admission::{Admission, Budgets};
+use tercet_admission::{Admission, Budgets, Stall};
 use tercet_common::UnixMillis;
 use tercet_config::Config;
 use tercet_coordinator::Coordinator;
@@ -14,21 +13,18 @@ use tercet_coordinator::status::ClusterStatus;
 use tercet_followers::{Site, Source};
 use tercet_hub::Hub;
 use tercet_indexes::Indexes;
-use tercet_monitoring::symptom::Symptom;
+use tercet_proto::frontends::PublishRequest;
 use tercet_scripting::Scripting;
 use tercet_table::CommandTable;
 use tercet_users::{DEFAULT_USER, Users};
 
 use super::clients::{Clients, Peer};
-use super::dispatch::Stall;
 use super::failover::Failover;
 use super::freshness::Freshness;
-use super::latency::Monitor;
-use super::neighbours::messages::Senders;
 use super::pause::Pause;
-use super::resharding::Orders;
-use super::saving::Saving;
-use super::slowlog::Slowlog;
+use super::replication::Replication;
+use super::save_history::Saving;
+use super::senders::Senders;
 use super::stats::Stats;
 
 /// The Redis release whose commands and texts are followed, as INFO and HELLO name it.
@@ -53,41 +49,35 @@ const STATUS_AGE_MAX: Duration = Duration::from_secs(1);
 pub struct Gateway {
     pub config: Arc<Config>,
     pub coordinator: Coordinator,
-    pub table: &'static CommandTable,
     pub clients: Arc<Clients>,
     pub users: Arc<Users>,
-    pub freshness: Freshness,
-    pub stats: Stats,
-    pub slowlog: Slowlog,
-    pub latency: Monitor,
-    pub pause: Pause,
-    pub failover: Failover,
-    pub stall: Stall,
-    /// The symptoms of all frontends that this one hears of. The frontend's life cycle sets them.
-    pub symptoms: Mutex<Vec<Symptom>>,
-    pub reshardings: Orders,
-    pub senders: Senders,
-    pub scripting: Scripting,
-    pub indexes: Arc<Indexes>,
-    pub(crate) source: Source,
-    pub(crate) site: Site,
-    pub(super) saving: Saving,
     pub admission: Admission,
-    pub budgets: Budgets,
-    /// The maximum number of connected clients: the parameter `maxclients`.
-    pub clients_max: AtomicUsize,
-    /// The time in seconds after which an idle client is disconnected: the parameter `timeout`. 0 means never.
-    pub idle_seconds_max: AtomicU64,
+    pub failover: Failover,
+    pub stats: Stats,
+    pub indexes: Arc<Indexes>,
+    pub(crate) table: &'static CommandTable,
+    pub(crate) budgets: Budgets,
+    pub(crate) stall: Stall,
+    pub(crate) pause: Pause,
+    pub(crate) freshness: Freshness,
+    pub(crate) scripting: Scripting,
+    pub(crate) replication: Replication,
+    pub(crate) saving: Saving,
     /// The values that CONFIG SET has been given, by parameter name.
-    pub parameters: Mutex<BTreeMap<&'static str, String>>,
-    pub started_at: Instant,
-    /// The TCP port on which RESP clients connect.
-    pub port: u16,
-    /// The `run_id` that INFO reports: 40 hexadecimal digits, new at each start.
-    pub run_id: String,
+    pub(crate) parameters: Mutex<BTreeMap<&'static str, String>>,
+    pub(crate) identity: Identity,
+    senders: Senders,
+    /// The cluster's status as [`Self::recent_status`] has last computed it, and when.
     status: Mutex<Option<(Instant, Arc<ClusterStatus>)>>,
-    draining: AtomicBool,
-    http_warned_at: AtomicI64,
+}
+
+/// The facts by which INFO and SENTINEL tell this gateway from others.
+pub(crate) struct Identity {
+    pub(crate) started_at: Instant,
+    /// The TCP port on which RESP clients connect.
+    pub(crate) port: u16,
+    /// The `run_id` that INFO reports: 40 hexadecimal digits, new at each start.
+    pub(crate) run_id: String,
 }
 
 impl Gateway {
@@ -106,43 +96,77 @@ impl Gateway {
             limit.bytes_max = i64::try_from(config.dataset_bytes_max).unwrap_or(i64::MAX);
             limit.policy = config.eviction_policy;
         });
+        let source = Source::new(coordinator.clone(), config.follower_backlog_bytes);
+        let site = Site::new(coordinator.clone());
+        let run_id = format!("{:032x}{:08x}", rand::random::<u128>(), rand::random::<u32>());
         Self {
+            replication: Replication::new(source, site, coordinator.clone()),
             users: Arc::new(Users::new(&config, coordinator.clone(), table)),
             scripting: Scripting::new(&coordinator, &config.memory),
             saving: Saving::new(config.snapshot_dir.as_deref().filter(|_| coordinator.shards().is_none())),
-            clients: Arc::new(Clients::new(coordinator.hub().clone())),
+            clients: Arc::new(Clients::new(coordinator.hub().clone(), config.clients_max)),
             indexes: Indexes::new(config.clone(), coordinator.clone()),
-            source: Source::new(coordinator.clone(), config.follower_backlog_bytes),
-            site: Site::new(coordinator.clone()),
             admission: Admission::new(coordinator.hub().scheduler()),
             budgets: Budgets::new(&config),
-            clients_max: config.clients_max.into(),
             stall: Stall::new(&config),
-            idle_seconds_max: AtomicU64::new(0),
             parameters: Mutex::default(),
             config,
             coordinator,
             table,
             freshness: Freshness::new(),
             stats: Stats::new(table),
-            slowlog: Slowlog::default(),
-            latency: Monitor::default(),
             pause: Pause::default(),
             failover: Failover::default(),
-            symptoms: Mutex::default(),
-            reshardings: Orders::default(),
             senders: Senders::default(),
-            started_at: Instant::now(),
-            port,
-            run_id: format!("{:032x}{:08x}", rand::random::<u128>(), rand::random::<u32>()),
             status: Mutex::default(),
-            draining: AtomicBool::new(false),
-            http_warned_at: AtomicI64::new(0),
+            identity: Identity { started_at: Instant::now(), port, run_id },
         }
     }
 
     pub fn hub(&self) -> &Hub {
         self.coordinator.hub()
+    }
+
+    #[inline]
+    pub fn table(&self) -> &'static CommandTable {
+        self.table
+    }
+
+    #[inline]
+    pub fn budgets(&self) -> &Budgets {
+        &self.budgets
+    }
+
+    pub fn stall(&self) -> &Stall {
+        &self.stall
+    }
+
+    pub fn freshness(&self) -> &Freshness {
+        &self.freshness
+    }
+
+    pub fn scripting(&self) -> &Scripting {
+        &self.scripting
+    }
+
+    pub fn replication(&self) -> &Replication {
+        &self.replication
+    }
+
+    /// Returns the values that CONFIG SET has been given. None changes while the result is held.
+    pub fn lock_parameters(&self) -> impl std::ops::Deref<Target = BTreeMap<&'static str, String>> {
+        self.parameters.lock()
+    }
+
+    /// Gives the messages that another frontend has published to this one's subscribers, unless they have come before.
+    pub fn receive_published(&self, batch: PublishRequest) {
+        self.senders.receive(self.hub(), batch);
+    }
+
+    /// Whether a shard waits for its commands to end.
+    pub fn has_leaving_shard(&self) -> bool {
+        let shards = self.coordinator.shards();
+        shards.is_some_and(|shards| shards.map().own().any(|(_, shard)| shard.leaving.is_cancelled()))
     }
 
     /// Whether the frontend answers as a Redis Cluster, which it always does with several shards.
@@ -200,21 +224,13 @@ impl Gateway {
     /// Begins the shutdown: every connection stops reading commands, finishes those in flight, and
     /// ends.
     pub fn drain(&self) {
-        self.draining.store(true, Ordering::Release);
+        self.failover.drain();
         self.clients.wake_all();
     }
 
+    #[inline]
     pub fn is_draining(&self) -> bool {
-        self.draining.load(Ordering::Acquire)
-    }
-
-    /// Whether to log a warning about an HTTP request on the RESP port. As in Redis, it returns `true` at most once
-    /// a minute, since every page load makes many requests.
-    pub fn may_warn_of_http(&self) -> bool {
-        let (now, last) = (unix_seconds(), self.http_warned_at.load(Ordering::Relaxed));
-        let claim =
-            || self.http_warned_at.compare_exchange(last, now, Ordering::Relaxed, Ordering::Relaxed).is_ok();
-        now - last >= 60 && claim()
+        self.failover.is_draining()
     }
 }
 

@@ -10,9 +10,8 @@ use tercet_maxmemory::size_limit::Verdict;
 use tercet_scripts::Flags;
 use tercet_table::{Entry, keys_of};
 
-use super::Session;
 use super::gateway::Gateway;
-use super::routing::commands_of;
+use super::state::{Session, commands_of};
 
 const OOM: CommandError = CommandError::fixed("OOM command not allowed when used memory > 'maxmemory'.");
 const DISKS_SHORT: CommandError = CommandError::fixed_fatal(

@@ -20,7 +20,7 @@ impl Gateway {
             all.push(Symptom::new(Name::MaxmemoryReached, cause).of(CLUSTER));
         }
         if limit.are_disks_short.load(Ordering::Relaxed) {
-            let cause = match self.site.status() {
+            let cause = match self.replication.site.status() {
                 Some(_) => {
                     "too many disks of this second site are nearly full, so it falls behind; its data can be deleted \
                      only at the source, and its importer says how much"
@@ -47,11 +47,11 @@ impl Gateway {
     /// Adds the gateway's facts (frontends, admission, replication and symptoms) to the coordinator's status, and
     /// derives the health conditions from it.
     pub fn judge(&self, mut status: ClusterStatus) -> ClusterStatus {
-        status.symptoms.extend_from_slice(&self.symptoms.lock());
+        status.symptoms.extend(self.failover.symptoms());
         ClusterStatus {
             frontends: self.failover.frontends(),
             pressure: self.admission.pressure(),
-            replication: self.replication(),
+            replication: self.replication.status(),
             ..status
         }
         .judged_with(self.config.command_template.as_deref())
@@ -70,7 +70,7 @@ impl Gateway {
     /// Returns the conditions that this frontend knows of, like [`Self::conditions`], from an [`Self::own_status`]
     /// that the caller has already gathered.
     pub fn conditions_in(&self, own_status: Option<ClusterStatus>) -> Vec<Condition> {
-        let Some(mut status) = own_status else { return health::conditions(self.symptoms.lock().clone()) };
+        let Some(mut status) = own_status else { return health::conditions(self.failover.symptoms()) };
         status.damaged.names.clear();
         self.judge(status).conditions.unwrap_or_default()
     }

@@ -5,8 +5,8 @@ use tercet_commands::{Flag, Property, parse_i64};
 use tercet_common::Database;
 use tercet_table::{Entry, redacted};
 
-use super::Session;
 use super::gateway::Gateway;
+use super::state::Session;
 
 /// Shows a command that is about to start. EXEC follows the commands that it runs.
 pub(super) fn show(gateway: &Gateway, session: &Session, entry: &Entry, words: &[Bytes]) {

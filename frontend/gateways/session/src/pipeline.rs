@@ -21,8 +21,8 @@ use tercet_commands::{Flag, Property, Reply};
 use tercet_runner::{Failure, Meter, Pending};
 use tercet_table::{Entry, Overlap};
 
-use super::Session;
 use super::slowlog::Words;
+use super::state::Session;
 
 /// The limit, in bytes, on the arguments of one connection's commands in flight. A command that is
 /// alone may be larger.

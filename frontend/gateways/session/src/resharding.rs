@@ -1,4 +1,4 @@
-//! Orders to change the number of shards, on their way from a gateway to `lifecycle`.
+//! Checks whether the number of shards can be changed, and orders the change.
 
 use std::time::{Duration, Instant};
 
@@ -6,9 +6,10 @@ use tercet_common::Database;
 use tercet_coordinator::status::shared_address;
 use tercet_coordinator::{Accuracy, Coordinator};
 use tercet_ring::shards::SHARDS_MAX;
-use tokio::sync::{Mutex, mpsc, oneshot};
+use tokio::sync::oneshot;
 
 use super::gateway::Gateway;
+use super::orders::Order;
 
 /// The largest lag of the archive, in milliseconds, at which a resharding may begin. It is twice the time between
 /// two uploads.
@@ -17,72 +18,42 @@ const ARCHIVE_LAG_MAX_MS: u64 = 4_000;
 /// until its first upload.
 const ARCHIVE_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub struct Order {
-    /// The requested number of shards, from 1 to [`SHARDS_MAX`].
-    pub count: usize,
-    /// The channel that is told that the resharding has begun, or why it cannot.
-    pub taken: oneshot::Sender<Result<(), String>>,
+/// Requests that the cluster be divided into `count` shards. Returns once the change has begun,
+/// or with the reason why it cannot.
+pub async fn reshard(gateway: &Gateway, count: usize) -> Result<(), String> {
+    if !(1..=SHARDS_MAX).contains(&count) {
+        return Err(format!("a cluster has 1 to {SHARDS_MAX} shards"));
+    }
+    if count > 1 && gateway.config.has_one_database {
+        return Err(format!("a second shard {}", tercet_config::NEEDS_A_CLUSTER));
+    }
+    if gateway.coordinator.status().partitions.unavailable > 0 {
+        return Err("some partitions have no quorum; see `tercet status`".to_owned());
+    }
+    if count > 1 && gateway.coordinator.shards().is_none() {
+        if let Some(shared) = shared_address(&gateway.failover.frontends()) {
+            return Err(format!("{shared}; give each its own `resp-advertise`"));
+        }
+        check_sites(gateway).await?;
+        if let Some(follower) = gateway.replication.source.followers().first() {
+            return Err(format!(
+                "{} follows this cluster, which needs a single shard; disconnect it first",
+                follower.name()
+            ));
+        }
+        check_databases(&gateway.coordinator).await?;
+    }
+    check_archive(&gateway.coordinator).await?;
+    let (taken, answer) = oneshot::channel();
+    let busy = || "the frontends are busy with another change; try again".to_owned();
+    gateway.failover.reshardings().give(Order { count, taken }).ok_or_else(busy)?;
+    let answer = tokio::time::timeout(gateway.config.request_timeout, answer).await;
+    answer.ok().and_then(Result::ok).ok_or_else(busy)?
 }
 
-pub struct Orders(mpsc::Sender<Order>, Mutex<mpsc::Receiver<Order>>);
-
-impl Default for Orders {
-    fn default() -> Self {
-        let (sender, receiver) = mpsc::channel(1);
-        Self(sender, receiver.into())
-    }
-}
-
-impl Orders {
-    /// The next order whose sender still waits. Cancel-safe.
-    pub async fn next(&self) -> Order {
-        loop {
-            let order = self.1.lock().await.recv().await.expect("the sender lives as long");
-            if !order.taken.is_closed() {
-                return order;
-            }
-        }
-    }
-}
-
-impl Gateway {
-    /// Requests that the cluster be divided into `count` shards. Returns once the change has begun,
-    /// or with the reason why it cannot.
-    pub async fn reshard(&self, count: usize) -> Result<(), String> {
-        if !(1..=SHARDS_MAX).contains(&count) {
-            return Err(format!("a cluster has 1 to {SHARDS_MAX} shards"));
-        }
-        if count > 1 && self.config.has_one_database {
-            return Err(format!("a second shard {}", tercet_config::NEEDS_A_CLUSTER));
-        }
-        if self.coordinator.status().partitions.unavailable > 0 {
-            return Err("some partitions have no quorum; see `tercet status`".to_owned());
-        }
-        if count > 1 && self.coordinator.shards().is_none() {
-            if let Some(shared) = shared_address(&self.failover.frontends()) {
-                return Err(format!("{shared}; give each its own `resp-advertise`"));
-            }
-            self.check_sites().await?;
-            if let Some(follower) = self.source.followers().first() {
-                return Err(format!(
-                    "{} follows this cluster, which needs a single shard; disconnect it first",
-                    follower.name()
-                ));
-            }
-            check_databases(&self.coordinator).await?;
-        }
-        check_archive(&self.coordinator).await?;
-        let (taken, answer) = oneshot::channel();
-        let busy = || "the frontends are busy with another change; try again".to_owned();
-        self.reshardings.0.try_send(Order { count, taken }).map_err(|_| busy())?;
-        let answer = tokio::time::timeout(self.config.request_timeout, answer).await;
-        answer.ok().and_then(Result::ok).ok_or_else(busy)?
-    }
-
-    /// Refuses to divide a shard that has a second site, whether or not that is connected.
-    pub async fn check_sites(&self) -> Result<(), String> {
-        self.site.check_divisible().await
-    }
+/// Refuses to divide a shard that has a second site, whether or not that is connected.
+pub async fn check_sites(gateway: &Gateway) -> Result<(), String> {
+    gateway.replication.site.check_divisible().await
 }
 
 /// Waits briefly for the archive to catch up, and refuses the resharding if it does not. A shard's log closes only

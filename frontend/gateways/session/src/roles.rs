@@ -78,7 +78,7 @@ impl Roles {
             && gateway.coordinator.is_read_only();
         let source = is_replica_site.then(|| Upstream {
             address: UNKNOWN_ADDRESS.to_owned(),
-            link: Link::to_source(gateway.site.status()),
+            link: Link::to_source(gateway.replication.site.status()),
         });
         Self { frontends, asked, are_standbys_replicas, source }
     }

@@ -4,13 +4,12 @@
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
 use tercet_commands::CommandError;
 use tercet_coordinator::snapshot::SnapshotError;
 use tercet_coordinator::{OpError, with_pages};
@@ -20,40 +19,14 @@ use tokio::sync::oneshot;
 
 use super::gateway::{Gateway, unix_seconds};
 use crate::rdb_writer::Writer;
+use crate::save_history::{FILE_NAME, Writes};
 
-pub(super) const FILE_NAME: &str = "dump.rdb";
 /// The name of the file while it is written. It is always the same, so that a save replaces what a crash has left.
 const UNFINISHED_NAME: &str = "dump.rdb.unfinished";
 const NO_DIRECTORY: &str = "ERR there is no directory to save to: use `tercet backup`, or set `snapshot-dir`. Every \
                             acknowledged write is durable without a save";
 /// How often a save that waits for the cluster checks whether its frontend has left.
 const LEAVING_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The state and history of one gateway's SAVE and BGSAVE commands.
-pub(super) struct Saving(Mutex<History>);
-
-/// Two counts that rise with a gateway's writes.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct Writes {
-    /// The calls of commands that may write. CONFIG RESETSTAT sets it back.
-    calls: u64,
-    /// The replication offset, which also follows the writes that are no commands, such as those of REST.
-    offset: u64,
-}
-
-#[derive(Clone, Copy, Default)]
-pub(super) struct History {
-    pub(super) running_since: Option<Instant>,
-    /// When the file was written, in Unix seconds; 0 if there is none.
-    saved_at: i64,
-    /// The writes up to the beginning of the last successful save. `None` if this gateway has made none.
-    saved_writes: Option<Writes>,
-    pub(super) saves: u64,
-    pub(super) last_took: Option<Duration>,
-    pub(super) has_failed: bool,
-    /// The number of calls of BGREWRITEAOF. Operators' scripts wait for this number to rise.
-    pub(super) rewrites: u64,
-}
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SaveError {
@@ -71,24 +44,6 @@ pub(super) enum SaveError {
     Damaged,
     #[error("{0}; `tercet backup` can save it")]
     TooLarge(OpError),
-}
-
-impl Saving {
-    pub(super) fn new(dir: Option<&Path>) -> Self {
-        Self(Mutex::new(History { saved_at: dir.map_or(0, written_at), ..History::default() }))
-    }
-
-    pub(super) fn count_rewrite(&self) {
-        self.0.lock().rewrites += 1;
-    }
-
-    pub(super) fn history(&self) -> History {
-        *self.0.lock()
-    }
-}
-
-fn written_at(dir: &Path) -> i64 {
-    dir.join(FILE_NAME).metadata().map_or(0, |file| file.mtime())
 }
 
 impl Gateway {

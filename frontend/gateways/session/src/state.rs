@@ -3,41 +3,28 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tercet_commands::{CommandError, DatabaseOperation, Flag, Property};
 use tercet_common::{Database, Key};
+use tercet_coordinator::OpError;
 use tercet_hub::Caller;
-use tercet_messaging::inbox::Push;
+use tercet_messaging::inbox::{Push, Viewer};
 use tercet_messaging::tracking::Mode;
-use tercet_runner::Sequence;
+use tercet_runner::{Failure, Sequence};
 use tercet_table::{Entry, keys_of};
 use tercet_users::Account;
 use tokio::sync::mpsc;
 
-use super::access::Provisional;
 use super::blocked::{Blocked, Interrupted};
+use super::client_hints::ClientHints;
 use super::clients::{Client, Labels};
+use super::confirmation::Confirmation;
+use super::encode::Version;
 use super::gateway::Gateway;
 use super::multi::{Queue, Queued, Watching};
-use super::routing::client_hints::ClientHints;
-
-/// The protocol version that HELLO chose.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Version {
-    #[default]
-    Resp2,
-    Resp3,
-}
-
-impl Version {
-    pub fn number(self) -> i64 {
-        match self {
-            Self::Resp2 => 2,
-            Self::Resp3 => 3,
-        }
-    }
-}
 
 /// The mode that CLIENT REPLY sets, which decides whether commands are answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -85,6 +72,18 @@ pub struct SyncOptions {
     pub site: Option<Box<[u8]>>,
 }
 
+/// The state of a connection whose login has yet to be checked against the stored users, because it was opened before
+/// they were read, or with a certificate that names a user.
+#[derive(Default)]
+pub struct Provisional {
+    /// The password with which the client has logged in, kept to be checked again against the stored users.
+    pub password: Option<Bytes>,
+    pub(crate) awaits_certificate: bool,
+    /// The check for [`Session::poll_certificate`], which has no command to keep it.
+    pub(crate) confirmation: Confirmation,
+    pub(crate) loading: Option<BoxFuture<'static, Result<(), Failure>>>,
+}
+
 pub struct Session {
     pub client: Arc<Client>,
     pub account: Arc<Account>,
@@ -92,7 +91,7 @@ pub struct Session {
     pub provisional: Option<Box<Provisional>>,
     /// The time at which the client was let in without a password. It is kept until the stored users have
     /// confirmed that none was needed.
-    pub(crate) unconfirmed_since: Option<std::time::Instant>,
+    pub(crate) unconfirmed_since: Option<Instant>,
     pub reply_mode: ReplyMode,
     /// Whether the connection is to be closed once the replies so far are sent.
     pub close: bool,
@@ -158,6 +157,24 @@ impl Session {
             blocked: None,
             version: Version::default(),
         }
+    }
+
+    /// Gives the session the login of a new connection: it acts as `default`, and is authenticated only if
+    /// that user needs no password. If its certificate names a user, its next command logs it in as that one.
+    fn log_out(&mut self, gateway: &Gateway) {
+        let awaits_certificate = gateway.users.trusts(&self.client.peer.certified_names);
+        self.provisional = (awaits_certificate || !gateway.users.is_loaded())
+            .then(|| Box::new(Provisional { awaits_certificate, ..Provisional::default() }));
+        let is_open =
+            !gateway.demands_password() && gateway.protected_mode_refusal(&self.client.peer).is_none();
+        self.act_as(gateway.users.default_account().clone(), is_open);
+        self.unconfirmed_since = (self.authenticated && gateway.freshness.is_shared()).then(Instant::now);
+    }
+
+    pub fn act_as(&mut self, account: Arc<Account>, authenticated: bool) {
+        self.client.labels.lock().user = account.name.clone();
+        *self.client.inbox.viewer.lock() = Viewer::new(account.clone());
+        (self.account, self.authenticated, self.unconfirmed_since) = (account, authenticated, None);
     }
 
     /// A session of the same client, for commands that run outside the connection's task: in a
@@ -298,6 +315,25 @@ impl Session {
         CommandError::text(format!("EXECABORT Transaction discarded because of: {reason}"))
     }
 
+    /// Refuses a write before it runs or blocks, as a Redis replica does. The coordinator refuses all that get past this.
+    pub(crate) fn check_read_only(&mut self, entry: &Entry, words: &[Bytes]) -> Result<(), CommandError> {
+        let is_refused = |entry: &Entry| entry.has(Flag::Write) && !entry.is(Property::AllowedOnFollower);
+        if commands_of(self, entry, words).any(|(entry, _)| is_refused(entry)) {
+            return Err(self.refuse(entry, CommandError::text(Failure::Op(OpError::ReadOnly).line())));
+        }
+        Ok(())
+    }
+
+    /// Takes a command that came after PSYNC. It gets no reply, which would become a part of the stream.
+    pub fn hear_follower(&self, words: &[Bytes]) {
+        if let (Some(follower), [name, option, number, ..]) = (&self.follower, words)
+            && name.eq_ignore_ascii_case(b"replconf")
+            && let Ok(number) = String::from_utf8_lossy(number).parse()
+        {
+            follower.hear(&String::from_utf8_lossy(option).to_ascii_lowercase(), number);
+        }
+    }
+
     pub fn database(&self) -> Database {
         Database::new(self.client.database.load(Ordering::Relaxed)).unwrap_or_default()
     }
@@ -336,4 +372,14 @@ impl Session {
         let mut labels = self.client.labels.lock();
         *labels = Labels { name: String::new(), ..std::mem::take(&mut labels) };
     }
+}
+
+/// Iterates over the commands that an EXEC has queued, followed by the command itself. Any other
+/// command yields only itself.
+pub(super) fn commands_of<'a>(
+    session: &'a Session,
+    entry: &'a Entry,
+    words: &'a [Bytes],
+) -> impl Iterator<Item = (&'a Entry, &'a [Bytes])> {
+    session.queued_commands(entry).iter().map(|it| (it.entry, &it.words[..])).chain([(entry, words)])
 }

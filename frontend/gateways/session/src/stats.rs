@@ -10,8 +10,9 @@ use tercet_commands::{Flag, Property, Reply};
 use tercet_monitoring::metrics;
 use tercet_table::{CommandTable, Entry};
 
-use super::latency::Histogram;
+use super::latency::{Histogram, Monitor};
 use super::replies::Replies;
+use super::slowlog::Slowlog;
 
 /// The label of commands that are in no table.
 const UNKNOWN: &str = "unknown";
@@ -119,6 +120,8 @@ pub struct Stats {
     commands: Box<[CommandStats]>,
     unknown: CommandStats,
     pub replies: Replies,
+    pub slowlog: Slowlog,
+    pub(crate) latency: Monitor,
     pub connections: AtomicU64,
     pub connections_rejected: AtomicU64,
     pub processed: AtomicU64,

@@ -4,7 +4,7 @@ use tercet_commands::{CommandError, Reply};
 use tercet_proto::trace::Command;
 use tercet_runner::{Failure, Pending};
 
-use super::Session;
+use super::state::Session;
 
 /// Keeps the command's span open until its reply is ready.
 pub(super) fn follow(command: Command, session: &Session, started: Result<Pending, CommandError>) -> Pending {

@@ -218,7 +218,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             is_due = true;
         }
         let own = shared.own.borrow();
-        let Some(stall) = own.as_ref().map(|own| &own.resp.stall).filter(|it| is_due && it.is_on()) else {
+        let Some(stall) = own.as_ref().map(|own| own.resp.stall()).filter(|it| is_due && it.is_on()) else {
             return false;
         };
         self.handover.awaits_write_since().is_some_and(|since| stall.has_outlasted(since))

@@ -132,7 +132,7 @@ async fn route(shared: &Arc<Shared>, request: Request) -> Response {
         tokio::select! {
             // `shared` holds the sender.
             _ = routes.changed() => {}
-            () = or_never(own.as_ref().map(|own| own.resp.stall.outlasts())) => return api::stalled(&head),
+            () = or_never(own.as_ref().map(|own| own.resp.stall().outlasts())) => return api::stalled(&head),
         }
     }
 }

@@ -25,13 +25,13 @@ async fn with_ticks<T>(rig: &Rig, is_stalled: bool, work: impl Future<Output = T
     let gateway = &rig.active.as_ref().unwrap().resp;
     let ticks = async {
         loop {
-            gateway.stall.set(is_stalled);
+            gateway.stall().set(is_stalled);
             gateway.clients.wake_all();
             sleep(TIMEOUT / 4).await;
         }
     };
     let output = tokio::select! { output = work => output, never = ticks => never };
-    gateway.stall.set(false);
+    gateway.stall().set(false);
     output
 }
 
@@ -100,7 +100,7 @@ async fn a_watch_that_is_given_up_in_a_stall_fails_only_the_next_transaction() {
     for _ in 0..2 {
         assert!(with_ticks(&rig, true, client.next_answer()).await.starts_with('-'));
     }
-    rig.active.as_ref().unwrap().resp.stall.set(false);
+    rig.active.as_ref().unwrap().resp.stall().set(false);
     client.ok("UNWATCH").await;
     rig.engine.release();
     // The flush waits for the end of the WATCH.
@@ -155,7 +155,7 @@ async fn a_write_gets_an_error_while_the_successor_waits_for_stalled_disks() {
     rig.crash();
     rig.engine.release();
     let own = rig.gateways();
-    own.resp.stall.set(true);
+    own.resp.stall().set(true);
     rig.front.own.send_replace(Some(own.clone()));
     reader.send("GET r\r\n").await;
     unsent.send("INCR m\r\n").await;

@@ -134,7 +134,7 @@ impl<S: Transport> Connection<S> {
             let fenced = tokio::select! {
                 biased;
                 fenced = fence(&arrival.receipts, &gateway) => fenced,
-                () = gateway.stall.outlasts() => None,
+                () = gateway.stall().outlasts() => None,
             };
             let outcomes = fenced.and_then(|fenced| arrival.receipts.command_outcomes(fenced, &arrival.ends));
             for ((_, slot), outcome) in exposures.iter_mut().rev().zip(outcomes.into_iter().flatten().rev()) {
@@ -305,7 +305,7 @@ impl<S: Transport> Connection<S> {
         if !matches!(self.moving.exposure, Some((Exposure::Queued, _))) {
             return Some(words);
         }
-        let entry = self.dispatcher.gateway.table.resolve(&words).ok();
+        let entry = self.dispatcher.gateway.table().resolve(&words).ok();
         let queues = entry.is_some_and(|entry| self.dispatcher.session.queues(entry));
         match (&mut self.dispatcher.session.multi, entry) {
             (Some(queue), Some(entry)) if queues => queue.push(entry, words),

@@ -12,11 +12,11 @@ use tercet_common::Database;
 use tercet_messaging::channels::Kind;
 use tercet_messaging::inbox::{Inbox, Push};
 use tercet_messaging::tracking::{Mode, Prefixes, Tracker};
-use tercet_session::access::may_stay_subscribed;
 use tercet_session::blocked::Interrupted;
+use tercet_session::client_hints::ClientHints;
 use tercet_session::gateway::Gateway;
 use tercet_session::multi::Queue;
-use tercet_session::routing::client_hints::ClientHints;
+use tercet_session::revocation::may_stay_subscribed;
 use tercet_session::{ReplyMode, Session, SyncOptions, Version};
 
 use super::Subscriptions;

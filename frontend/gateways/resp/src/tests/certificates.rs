@@ -1,7 +1,5 @@
 //! Logins by client certificates: `tls-auth-clients-user`.
 
-use std::sync::atomic::Ordering;
-
 use rcgen::string::Ia5String;
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, SanType};
 use tercet_config::{CertifiedNames, NameField, Secret};
@@ -94,7 +92,7 @@ async fn a_certificate_waits_for_the_stored_users_and_splits_no_transaction() {
         let server = earlier.restarted();
         if is_loaded {
             server.gateway.users.load().await.unwrap();
-            server.gateway.freshness.is_shared.store(true, Ordering::Relaxed);
+            server.gateway.freshness().set_shared(true);
         }
         server.engine.inner.fail_with(Some(OpError::ReadUnavailable));
         let mut large = holder(&server, &["app"]);
@@ -114,7 +112,7 @@ async fn a_frontend_that_has_missed_the_disabling_of_a_user_does_not_log_it_in()
     let server = server(NameField::CommonName).await;
     let behind = server.restarted();
     behind.gateway.users.load().await.unwrap();
-    behind.gateway.freshness.is_shared.store(true, Ordering::Relaxed);
+    behind.gateway.freshness().set_shared(true);
     holder(&behind, &["app"]).play("PING => PONG").await;
     holder(&server, &["default"]).ok("ACL SETUSER app off").await;
     holder(&behind, &["app"]).play("PING => -NOAUTH…").await;

@@ -107,7 +107,7 @@ async fn a_client_that_does_not_read_is_cut_off() {
 async fn incomplete_commands_of_all_clients_have_a_bound() {
     let server = TestServer::new();
     let others = server.gateway.config.memory.input_bytes + 2 * PARTIAL_BYTES_FREE;
-    server.gateway.budgets.input().change(0, others);
+    server.gateway.budgets().input().change(0, others);
     let mut modest = server.connect();
     modest.ask(&format!("ECHO {}", "x".repeat(1_000)), &format!("$1000\r\n{}\r\n", "x".repeat(1_000))).await;
     let mut greedy = server.connect();
@@ -116,7 +116,7 @@ async fn incomplete_commands_of_all_clients_have_a_bound() {
     assert_eq!(rest, "-BUSY too many bytes of incomplete commands are held; nothing was done\n");
     assert!(matches!(end, End::Protocol));
     drop(modest.finish().await);
-    assert_eq!(server.gateway.budgets.input().bytes(), others);
+    assert_eq!(server.gateway.budgets().input().bytes(), others);
 }
 
 #[tokio::test]
@@ -125,7 +125,7 @@ async fn an_incomplete_command_counts_only_the_bytes_that_have_arrived() {
     let mut client = server.connect();
     client.send("PING\r\n*2\r\n$4\r\nECHO\r\n$9000000\r\nx").await;
     client.expect("+PONG\r\n").await;
-    assert!((1..1_000).contains(&server.gateway.budgets.input().bytes()));
+    assert!((1..1_000).contains(&server.gateway.budgets().input().bytes()));
 }
 
 #[tokio::test]

@@ -214,7 +214,7 @@ async fn large_commands_stay_in_their_sockets_under_load_but_do_not_wait_for_sta
     use tercet_admission::intake::FREE_BYTES;
 
     let server = TestServer::new();
-    server.gateway.budgets.input().change(0, server.gateway.config.memory.input_bytes / 2);
+    server.gateway.budgets().input().change(0, server.gateway.config.memory.input_bytes / 2);
     let head = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n", 40 * FREE_BYTES);
     let mut stalled = Vec::new();
     for _ in 0..server.gateway.config.memory.input_passes {
@@ -223,7 +223,7 @@ async fn large_commands_stay_in_their_sockets_under_load_but_do_not_wait_for_sta
         stalled.push(client);
     }
     let taken = async {
-        while server.gateway.budgets.input().passes().available_permits() > 0 {
+        while server.gateway.budgets().input().passes().available_permits() > 0 {
             tokio::task::yield_now().await;
         }
     };

@@ -11,7 +11,7 @@ use crate::testing::TestClient;
 async fn source(dir: &std::path::Path) -> TestServer {
     let server = TestServer::with(|config| config.snapshot_dir = Some(dir.to_owned()));
     let gateway = server.gateway.clone();
-    tokio::spawn(async move { gateway.replicate(None).await });
+    tokio::spawn(async move { gateway.replication().serve(None).await });
     tokio::task::yield_now().await;
     server
 }

@@ -75,7 +75,7 @@ async fn a_script_that_has_to_start_again_brings_all_its_keys() {
 #[tokio::test]
 async fn a_kill_reaches_a_script_across_its_dry_runs() {
     let server = TestServer::new();
-    server.gateway.scripting.running().set_threshold_ms(500);
+    server.gateway.scripting().running().set_threshold_ms(500);
     server.engine.obstacles.lock().fetches = Some(0);
     let (mut looping, mut other) = (server.connect(), server.connect());
     let lua = "redis.call('LCS', 'a', 'a') for i = 1, 1e9 do redis.call('GET', 'k:' .. i) end";

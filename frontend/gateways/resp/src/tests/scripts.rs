@@ -117,7 +117,7 @@ async fn scripts_are_part_of_a_transaction() {
 #[tokio::test]
 async fn a_script_that_never_ends_is_killed_and_changes_nothing() {
     let server = TestServer::new();
-    server.gateway.scripting.running().set_threshold_ms(1);
+    server.gateway.scripting().running().set_threshold_ms(1);
     let (mut looping, mut other) = (server.connect(), server.connect());
     looping.send("EVAL \"redis.call('set', KEYS[1], 1) while true do end\" 1 k\r\n").await;
     while other.answer("PING").await == "PONG" {}

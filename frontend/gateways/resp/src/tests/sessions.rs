@@ -235,7 +235,7 @@ async fn a_pause_of_writes_blocks_writers_and_lets_read_only_code_run() {
 #[tokio::test]
 async fn the_slow_log_has_the_commands_of_a_transaction_and_no_time_spent_blocked() {
     let server = TestServer::new();
-    let (mut client, log) = (server.connect(), &server.gateway.slowlog);
+    let (mut client, log) = (server.connect(), &server.gateway.stats.slowlog);
     log.set_slower_than_us(0);
     client.play("MULTI => OK \n ECHO a => QUEUED \n ACL SETUSER u >pw => QUEUED \n EXEC => [a OK]").await;
     client.play("CONFIG SET timeout 0 masterauth pw => -ERR … \n BLPOP q 0.01 => nil").await;

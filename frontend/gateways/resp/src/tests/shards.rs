@@ -13,6 +13,7 @@ use tercet_coordinator::{Coordinator, OpError};
 use tercet_hub::Hub;
 use tercet_ring::Partitions;
 use tercet_session::gateway::Gateway;
+use tercet_session::resharding::reshard;
 
 use super::cluster::frontend;
 use super::search::hold;
@@ -30,7 +31,7 @@ impl TestServer {
         let Self { engine, gateway, turn_max } = Self::with(|config| config.cluster_enabled = Some(true));
         let router =
             Router { shards: Shards::new(patience), hub: Hub::default(), idle: engine.inner.clone().into() };
-        let gateway = Gateway::new(gateway.config.clone(), Coordinator::sharded(router), gateway.table, 1);
+        let gateway = Gateway::new(gateway.config.clone(), Coordinator::sharded(router), gateway.table(), 1);
         gateway.users.assume_none_are_stored();
         Self { engine, gateway: Arc::new(gateway), turn_max }
     }
@@ -147,7 +148,7 @@ async fn frontends_with_one_address_neither_split_nor_redirect() {
         frontend("a", "127.0.0.1:1", true, true),
         frontend("b", "LocalHost:1", false, true),
     ]);
-    assert!(gateway.reshard(2).await.unwrap_err().starts_with("a and b both announce 127.0.0.1:1"));
+    assert!(reshard(&gateway, 2).await.unwrap_err().starts_with("a and b both announce 127.0.0.1:1"));
 
     let server = TestServer::sharded();
     server.place(

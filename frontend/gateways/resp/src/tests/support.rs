@@ -121,7 +121,7 @@ impl TestServer {
     /// Returns a server with a new gateway over the same engine and data, as after a restart of the frontend.
     pub(super) fn restarted(&self) -> Self {
         let old = &self.gateway;
-        let gateway = Gateway::new(old.config.clone(), old.coordinator.clone(), old.table, old.port);
+        let gateway = Gateway::new(old.config.clone(), old.coordinator.clone(), old.table(), 6379);
         Self { engine: self.engine.clone(), gateway: Arc::new(gateway), turn_max: self.turn_max }
     }
 }

@@ -107,7 +107,7 @@ async fn a_client_is_disconnected_when_it_loses_its_channel_or_its_user() {
 #[tokio::test]
 async fn a_wrong_rule_changes_nothing_and_passwords_are_never_shown() {
     let server = TestServer::new();
-    server.gateway.slowlog.set_slower_than_us(0);
+    server.gateway.stats.slowlog.set_slower_than_us(0);
     let (mut admin, mut app) = clients(&server, "+acl|whoami").await;
     admin.play("ACL SETUSER app off +nope => -ERR Error in ACL SETUSER modifier '+nope': …").await;
     app.play("AUTH app secret => OK \n AUTH app secret2 => -WRONGPASS … \n ACL WHOAMI => app").await;
@@ -179,7 +179,7 @@ async fn requirepass_replaces_the_password_of_default_for_good() {
             CONFIG GET requirepass hz => [hz 20]",
         )
         .await;
-    assert_eq!(server.gateway.parameters.lock().len(), 1, "the password is not passed to standbys");
+    assert_eq!(server.gateway.lock_parameters().len(), 1, "the password is not passed to standbys");
     let dialogue = "GET k => -NOAUTH…\nAUTH old => -WRONGPASS…\nAUTH \"new one\" => OK";
     server.connect().play(dialogue).await;
     server.restarted().connect().play(dialogue).await;
@@ -253,7 +253,7 @@ async fn a_change_rewrites_only_its_own_user_and_takes_in_those_that_another_fro
 async fn a_user_is_shown_the_names_of_only_those_keys_that_it_may_read() {
     let server = TestServer::new();
     let (mut admin, mut app) = clients(&server, "+@all &* %W~* (%R~mine)").await;
-    server.gateway.slowlog.set_slower_than_us(0);
+    server.gateway.stats.slowlog.set_slower_than_us(0);
     admin.ok(&(0..300).fold("MSET".to_owned(), |line, nth| line + &format!(" secret{nth} v"))).await;
     admin.play("ACL SETUSER other on nopass +get => OK").await;
     server.connect().play("AUTH other x => OK \n GET secret1 => -NOPERM …").await;

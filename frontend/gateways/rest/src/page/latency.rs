@@ -66,7 +66,7 @@ impl Latency {
     /// Takes a sample of the latencies of commands and requests. It leaves out commands that wait because
     /// their client asked them to.
     pub(super) fn sample(&mut self, app: &App) {
-        let entries = app.gateway.table.entries().iter();
+        let entries = app.gateway.table().entries().iter();
         let commands = entries
             .filter(|entry| !entry.has(Flag::Blocking) && !entry.is(Property::WaitsForReplicas))
             .filter_map(|entry| app.gateway.stats.command(entry.id).histogram());

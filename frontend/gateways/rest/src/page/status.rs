@@ -245,7 +245,7 @@ fn workers(out: &mut Html, status: &ClusterStatus) {
 
 fn slow_commands(out: &mut Html, caller: &Caller) {
     html!(out, "<section id='slow' class='card'><h2>Slow commands</h2>");
-    let entries = caller.app.gateway.slowlog.newest(SLOW_COMMANDS_SHOWN, &caller.viewer());
+    let entries = caller.app.gateway.stats.slowlog.newest(SLOW_COMMANDS_SHOWN, &caller.viewer());
     if entries.is_empty() {
         return html!(out, "<p>The slow log is empty.</p></section>");
     }

@@ -102,7 +102,7 @@ pub(super) async fn check(
     }
     examined.check_headers()?;
     if !operation.takes_body && !body.is_end_stream() {
-        let (bytes_max, memory) = (app.coordinator.value_bytes_max(), app.gateway.budgets.memory());
+        let (bytes_max, memory) = (app.coordinator.value_bytes_max(), app.gateway.budgets().memory());
         let received =
             Box::pin(body::receive(body, bytes_max, app.body_time, memory, &app.body_permits)).await?;
         check_unused_body(&received.value)?;

@@ -96,7 +96,7 @@ pub(super) async fn multi_exec(caller: Caller, headers: HeaderMap, body: Body) -
 pub(super) fn is_path_command(app: &App, method: &Method, target: &Uri) -> bool {
     let name = target.path().split('/').nth(1).unwrap_or_default();
     [Method::GET, Method::POST, Method::PUT].contains(method)
-        && app.gateway.table.find(name.as_bytes()).is_some()
+        && app.gateway.table().find(name.as_bytes()).is_some()
 }
 
 pub(super) async fn path_command(
@@ -189,7 +189,7 @@ fn words(command: Vec<&RawValue>) -> Result<Words, Problem> {
 /// Refuses a command that needs a connection of its own, such as one that would end it, or that would not get
 /// exactly one reply.
 fn check(app: &App, command: &Words) -> Result<(), Problem> {
-    let entry @ Entry { name, .. } = app.gateway.table.resolve(command)?;
+    let entry @ Entry { name, .. } = app.gateway.table().resolve(command)?;
     if entry.is(Property::StartsStream) {
         return Err(Problem::bad_request(format!("ERR '{name}' streams its replies: request /{name}")));
     }

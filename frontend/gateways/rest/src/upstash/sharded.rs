@@ -49,7 +49,7 @@ fn partition_of(entry: &Entry, command: &Words) -> Result<Option<PartitionId>, P
 
 fn destination(app: &App, command: &Words) -> Result<Destination, Problem> {
     check(app, command)?;
-    let entry = app.gateway.table.resolve(command)?;
+    let entry = app.gateway.table().resolve(command)?;
     match (entry.database_operation(), partition_of(entry, command)?) {
         _ if entry.spec.group == search::GROUP => Ok(Destination::Index),
         (Some(Page), _) => Ok(Destination::Scan),
@@ -72,7 +72,7 @@ fn destination(app: &App, command: &Words) -> Result<Destination, Problem> {
 /// would miss the data that arrived meanwhile.
 fn only_reads(app: &App, command: &Words) -> bool {
     app.gateway
-        .table
+        .table()
         .resolve(command)
         .is_ok_and(|entry| entry.is_repeatable_read() && !entry.has(Flag::Blocking))
 }
@@ -91,7 +91,7 @@ pub(crate) async fn serve(mut sharded: ShardedRequest) -> Result<Response, Probl
         _ => path_words(&head.uri, body)?,
     };
     if is_streaming(&command) {
-        return sharded.pass_to(partition_of(app.gateway.table.resolve(&command)?, &command)?).await;
+        return sharded.pass_to(partition_of(app.gateway.table().resolve(&command)?, &command)?).await;
     }
     sharded.whole.only_reads = only_reads(app, &command);
     let mut run = ShardRunner::new(&sharded);
@@ -118,7 +118,7 @@ fn partition_of_transaction(app: &App, commands: Vec<Words>) -> Result<Option<Pa
                 ));
             }
         }
-        all.push((app.gateway.table.resolve(command)?, &command[..]));
+        all.push((app.gateway.table().resolve(command)?, &command[..]));
     }
     Ok(slot_of_all(all)?.map(PartitionId::of_slot).or(any))
 }

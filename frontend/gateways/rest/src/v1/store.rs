@@ -199,7 +199,8 @@ impl Operation {
 }
 
 fn call(app: &App, command: &'static str, key: &Key, mut arguments: Words) -> Result<Call, CommandError> {
-    let Some(Run::Call(parse)) = app.gateway.table.find(command.as_bytes()).and_then(|entry| entry.spec.run)
+    let Some(Run::Call(parse)) =
+        app.gateway.table().find(command.as_bytes()).and_then(|entry| entry.spec.run)
     else {
         unreachable!("`{command}` is a function of its keys");
     };

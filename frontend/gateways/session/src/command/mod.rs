@@ -31,8 +31,8 @@ use tercet_coordinator::Coordinator;
 use tercet_runner::Pending;
 use tercet_table::{DataHandler, ListingHandler};
 
-use super::Session;
 use super::gateway::Gateway;
+use super::state::Session;
 
 /// A row of the command table: the description of a command, with its [`Handler`].
 pub type Spec = tercet_commands::Spec<Handler>;

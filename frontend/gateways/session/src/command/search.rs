@@ -22,9 +22,10 @@ use tokio::time::{Instant, sleep};
 
 use super::table::Entry;
 use super::{Handler, SessionContext, Spec};
-use crate::access::client_info;
+use crate::description::client_info;
 use crate::gateway::Gateway;
-use crate::{Session, routing};
+use crate::routing;
+use crate::state::Session;
 
 pub const GROUP: &str = "search";
 

@@ -21,7 +21,8 @@ use super::{Command, Dispatcher, Hooks, Replay, Waiting, uses_data};
 use crate::freshness::{Cached, uses_functions};
 use crate::gateway::Gateway;
 use crate::pipeline::Footprint;
-use crate::routing::{Route, ShardHold, Spread, commands_of};
+use crate::routing::{Route, ShardHold, Spread};
+use crate::state::commands_of;
 
 /// How often a command that waits for a budget or for eviction tries again.
 const BUDGET_RETRY: Duration = Duration::from_millis(10);

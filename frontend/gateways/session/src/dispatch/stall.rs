@@ -4,12 +4,9 @@
 //! seconds and send the write again, so that it is applied twice. None repeats it after an error. So a client gets
 //! `-BUSY` or `-UNCERTAIN` within `request-timeout`. A burst, or a slow disk that keeps answering, is no stall.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
 
 use tercet_commands::{CommandError, Flag, Property, Reply};
-use tercet_config::Config;
 use tercet_coordinator::OpError;
 use tercet_runner::Failure;
 use tercet_table::Entry;
@@ -20,52 +17,6 @@ use crate::multi::Watching;
 use crate::pipeline::{Call, Disposition};
 
 const STALLED: &str = "BUSY the workers' disks do not answer; nothing was done";
-/// How often [`Stall::outlasts`] looks for a stall.
-const CHECK_INTERVAL: Duration = Duration::from_millis(50);
-
-/// Whether the workers' disks are stalled, so that clients are not kept waiting for their writes.
-pub struct Stall {
-    is_on: AtomicBool,
-    /// How long a client waits in a stall, or `None` if the user wants it to wait until `slow-timeout`. It is a little
-    /// shorter than `request-timeout`, since the clients are woken only now and then.
-    patience: Option<Duration>,
-}
-
-impl Stall {
-    pub(crate) fn new(config: &Config) -> Self {
-        let patience = (!config.waits_out_stalls).then(|| config.request_timeout / 20 * 19);
-        Self { is_on: AtomicBool::new(false), patience }
-    }
-
-    /// Returns for how long workers must have answered nothing before they count as stalled. That has to be known by
-    /// the time that their first client's patience ends.
-    pub fn silence_min(&self) -> Option<Duration> {
-        self.patience.map(|patience| patience / 12 * 11)
-    }
-
-    /// Records whether the disks are stalled. While they are, the caller must wake all clients several times a second.
-    pub fn set(&self, is_on: bool) {
-        self.is_on.store(is_on && self.patience.is_some(), Ordering::Relaxed);
-    }
-
-    pub fn is_on(&self) -> bool {
-        self.is_on.load(Ordering::Relaxed)
-    }
-
-    /// Whether a client that has awaited a write `since` that time must get an error.
-    pub fn has_outlasted(&self, since: Instant) -> bool {
-        self.is_on() && self.patience.is_some_and(|patience| since.elapsed() >= patience)
-    }
-
-    /// Waits until [`Self::has_outlasted`] holds for a write that begins to wait at this moment.
-    pub async fn outlasts(&self) {
-        let Some(patience) = self.patience else { return std::future::pending().await };
-        tokio::time::sleep(patience).await;
-        while !self.is_on() {
-            tokio::time::sleep(CHECK_INTERVAL).await;
-        }
-    }
-}
 
 fn is_watch(entry: &Entry) -> bool {
     entry.is(Property::GuardsTransaction)

@@ -4,7 +4,6 @@
 //! [`crate::freshness`].
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures_util::future::{join_all, try_join_all};
@@ -22,6 +21,7 @@ use tercet_scripting::FLUSH_MARK;
 use tokio::time::{sleep, timeout, timeout_at};
 use tonic::Status;
 
+use crate::confirmation::confirm;
 use crate::freshness::{CHECK_AGE_MAX, Cached};
 use crate::gateway::Gateway;
 
@@ -34,7 +34,7 @@ pub(super) async fn keep_users_current(gateway: &Arc<Gateway>, apply_parameters:
     loop {
         tercet_os::beat::sleep(CHECK_INTERVAL).await;
         if gateway.users.is_loaded() {
-            let _ = gateway.confirm(Cached::Users, Instant::now()).await;
+            let _ = confirm(gateway, Cached::Users, Instant::now()).await;
             if gateway.coordinator.shards().is_some() && gateway.users.kept().refresh().await.is_ok() {
                 apply_parameters(gateway);
             }
@@ -46,7 +46,7 @@ pub(super) async fn keep_code_current(gateway: &Arc<Gateway>) {
     let mut known = None;
     loop {
         // The author of a change may have crashed before it could tell anybody.
-        let _ = gateway.confirm(Cached::Functions, Instant::now()).await;
+        let _ = confirm(gateway, Cached::Functions, Instant::now()).await;
         if let Ok(version) = Document::version(&gateway.coordinator, Database::SCRIPTS, FLUSH_MARK).await
             && known != Some(version)
             && gateway.scripting.scripts().refresh(false).await.is_ok()
@@ -74,8 +74,8 @@ async fn ask(
 pub async fn serve(gateway: &Arc<Gateway>, request: RefreshRequest) -> Result<(), Status> {
     let stale = Stale::try_from(request.stale).map_err(|error| Status::unimplemented(error.to_string()))?;
     let refreshed = match stale {
-        Stale::Users => gateway.confirm(Cached::Users, Instant::now()).await.map(drop),
-        Stale::Functions => gateway.confirm(Cached::Functions, Instant::now()).await.map(drop),
+        Stale::Users => confirm(gateway, Cached::Users, Instant::now()).await.map(drop),
+        Stale::Functions => confirm(gateway, Cached::Functions, Instant::now()).await.map(drop),
         Stale::CachedScripts => gateway.scripting.scripts().refresh(true).await,
         Stale::StoredScripts => gateway.scripting.scripts().flush().await,
     };
@@ -92,8 +92,7 @@ pub async fn serve(gateway: &Arc<Gateway>, request: RefreshRequest) -> Result<()
 async fn serves_alone(gateway: &Gateway, shard: wire::Partitions) -> bool {
     let Some(map) = gateway.coordinator.shards().map(|shards| shards.map()) else { return false };
     let Some((partitions, own)) = map.own().find(|(own, _)| to_wire(*own) == shard) else { return false };
-    gateway.freshness.has_fenced.load(Ordering::Acquire)
-        && own.coordinator.outline(Names { partitions }.numbering()).await.is_ok()
+    gateway.freshness.has_fenced() && own.coordinator.outline(Names { partitions }.numbering()).await.is_ok()
 }
 
 /// Returns once every tenure has the stored change, or will read it before it serves.
@@ -112,7 +111,7 @@ async fn reach_all_tenures(gateway: &Gateway, stale: Stale) {
                 !join_all(shards.map().places.iter().map(|at| has_reached(shards, at))).await.contains(&false)
             }
             // Storing the change has shown that there was no successor.
-            None => gateway.freshness.has_fenced.load(Ordering::Acquire),
+            None => gateway.freshness.has_fenced(),
         };
         if is_done {
             return;

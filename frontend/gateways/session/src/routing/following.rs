@@ -15,11 +15,12 @@ use tercet_runner::{Failure, Pending};
 use tercet_table::Entry;
 
 use super::{ShardHold, UNSERVED, redirect};
-use crate::Session;
 use crate::blocked::Blocked;
 use crate::clients::Client;
+use crate::confirmation::confirm;
 use crate::freshness::Cached;
 use crate::gateway::Gateway;
+use crate::state::Session;
 
 /// The state needed to start a blocking command again after its shard has left and come back.
 pub(crate) struct Restart {
@@ -94,7 +95,7 @@ impl ShardHold {
                 };
                 let shard = &self.guard.shard;
                 let confirmed =
-                    shard.leaving.run_until_cancelled(gateway.confirm(Cached::Users, shard.serving_since));
+                    shard.leaving.run_until_cancelled(confirm(&gateway, Cached::Users, shard.serving_since));
                 // It counts as blocked meanwhile, so that nothing is popped for a client that has gone.
                 let confirmed = tokio::select! {
                     biased;

@@ -1,7 +1,7 @@
 //! Sends each command of a sharded cluster to its shard, or its client to that shard's frontend.
 
-pub mod client_hints;
 pub(super) mod following;
+mod merge;
 
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
@@ -19,10 +19,9 @@ use tercet_ring::Partitions;
 use tercet_runner::{Failure, Pending};
 use tercet_table::{CROSSSLOT, Entry, Form, slot_of, slot_of_all};
 
-use super::Session;
-use super::command::pubsub::end_shard_subscription;
 use super::gateway::Gateway;
 use super::roles::split;
+use super::state::{Session, commands_of};
 
 pub(super) const NO_FLUSH: &str =
     "ERR with several shards, a flush cannot be part of a transaction or script; send it by itself";
@@ -75,16 +74,6 @@ impl Search {
         }
         Poll::Ready(Ok(()))
     }
-}
-
-/// Iterates over the commands that an EXEC has queued, followed by the command itself. Any other
-/// command yields only itself.
-pub(super) fn commands_of<'a>(
-    session: &'a Session,
-    entry: &'a Entry,
-    words: &'a [Bytes],
-) -> impl Iterator<Item = (&'a Entry, &'a [Bytes])> {
-    session.queued_commands(entry).iter().map(|it| (it.entry, &it.words[..])).chain([(entry, words)])
 }
 
 /// Where a client's commands in flight run.
@@ -215,28 +204,18 @@ impl Routing {
         Err(CommandError::ClusterDown(UNSERVED.into()))
     }
 
-    /// Ends the subscriptions to shard channels that another frontend serves.
-    pub(super) fn follow_channels(&mut self, gateway: &Gateway, session: &mut Session) {
-        let Some(map) = gateway.coordinator.shards().map(|shards| shards.map()) else { return };
+    /// Returns the client's shard channels that another frontend serves, unless the map of shards is the same as at the
+    /// last call.
+    pub(super) fn departed_channels(&mut self, gateway: &Gateway, session: &Session) -> Vec<Bytes> {
+        let Some(map) = gateway.coordinator.shards().map(|shards| shards.map()) else { return Vec::new() };
         if self.followed.as_ptr() == Arc::as_ptr(&map) {
-            return;
+            return Vec::new();
         }
         self.followed = Arc::downgrade(&map);
-        let inbox = &session.client.inbox;
-        for name in inbox.subscriptions.names(Kind::Shard) {
-            if let Some(Destination::There(_)) = map.find(PartitionId::of_slot(hash_slot(&name))) {
-                end_shard_subscription(gateway.hub(), inbox, name);
-            }
-        }
-        session.is_subscribed = session.client.is_subscribed();
-    }
-}
-
-impl Gateway {
-    /// Whether a shard waits for its commands to end.
-    pub fn has_leaving_shard(&self) -> bool {
-        let shards = self.coordinator.shards();
-        shards.is_some_and(|shards| shards.map().own().any(|(_, shard)| shard.leaving.is_cancelled()))
+        let has_departed = |name: &Bytes| {
+            matches!(map.find(PartitionId::of_slot(hash_slot(name))), Some(Destination::There(_)))
+        };
+        session.client.inbox.subscriptions.names(Kind::Shard).into_iter().filter(has_departed).collect()
     }
 }
 

@@ -7,8 +7,9 @@ use super::ROW;
 use super::client::labels::checked_name;
 use crate::clients::Port;
 use crate::command::{Handler, SessionContext, Spec};
+use crate::discovery;
+use crate::encode::Version;
 use crate::roles::Roles;
-use crate::{Version, discovery};
 
 pub(super) static HELLO: Spec = Spec {
     name: "hello",

@@ -9,7 +9,6 @@ mod select;
 
 use tercet_commands::{Category, Flag};
 
-pub(crate) use self::client::list::describe as describe_client;
 use super::Spec;
 
 pub static COMMANDS: &[&Spec] = &[

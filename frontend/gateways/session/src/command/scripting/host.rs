@@ -14,13 +14,13 @@ use tercet_scripts::{Host, LogLevel, Stop};
 use tercet_table::{Entry, Run, Unresolved};
 use tercet_users::log;
 
-use crate::Session;
-use crate::access::client_info;
 use crate::command::keyspace::Keyspace;
 use crate::command::table::session_handler;
 use crate::command::{SessionContext, search};
+use crate::description::client_info;
 use crate::gateway::Gateway;
 use crate::growth::{Refusal, check_indexes};
+use crate::state::Session;
 
 /// The maximum total size, in bytes, of the arguments of all writes and messages in one run of a script. They stay
 /// in memory until the run ends.
@@ -97,7 +97,7 @@ impl ScriptHost {
     fn reset_slowlog(&mut self) -> Reply {
         if !std::mem::replace(&mut self.has_reset_slowlog, true) {
             let gateway = self.gateway.clone();
-            self.scope.draft().defer(move || gateway.slowlog.clear());
+            self.scope.draft().defer(move || gateway.stats.slowlog.clear());
         }
         Reply::OK
     }

@@ -16,10 +16,10 @@ use tercet_scripts::{ScriptOutcome, Stop};
 use tercet_table::Form;
 
 use super::host::ScriptHost;
-use crate::Session;
 use crate::command::SessionContext;
 use crate::gateway::Gateway;
 use crate::growth::{self, refuses_code};
+use crate::state::Session;
 
 pub(crate) struct Invocation {
     gateway: Arc<Gateway>,

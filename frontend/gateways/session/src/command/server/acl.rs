@@ -11,12 +11,12 @@ use tercet_table::Unresolved;
 use tercet_users::{DEFAULT_USER, Directory, is_word};
 
 use super::ROW;
-use crate::access::disconnect_revoked;
 use crate::command::help::HELP;
 use crate::command::table::TABLE;
 use crate::command::{Handler, SessionContext, Spec};
 use crate::freshness::Cached;
 use crate::neighbours::documents::enforce;
+use crate::revocation::disconnect_revoked;
 
 const NOT_ADMIN: &[Flag] = &[Flag::NoScript, Flag::Loading, Flag::Stale];
 const PASSWORD_BITS_DEFAULT: i64 = 256;

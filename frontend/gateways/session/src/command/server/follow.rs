@@ -138,7 +138,8 @@ fn frame_bytes_max(gateway: &Gateway) -> usize {
 fn status(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
     let gateway = context.gateway.clone();
     Ok(Pending::later(async move {
-        let (cursor, moment) = gateway.site.progress().await?.map(|it| (it.cursor, it.moment)).unzip();
+        let (cursor, moment) =
+            gateway.replication.site.progress().await?.map(|it| (it.cursor, it.moment)).unzip();
         let time = moment.flatten().map_or(Reply::Null, |moment| Reply::Integer(moment.time_ms));
         Ok(Reply::array([
             Reply::bulk(gateway.coordinator.role().into_str()),
@@ -149,7 +150,8 @@ fn status(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandE
 }
 
 fn hello(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    let (site, frame_bytes_max) = (context.gateway.site.clone(), frame_bytes_max(context.gateway));
+    let (site, frame_bytes_max) =
+        (context.gateway.replication.site.clone(), frame_bytes_max(context.gateway));
     Ok(Pending::later(async move {
         let (hello, may_follow) = site.hello(frame_bytes_max).await?;
         Ok(Reply::array([Reply::bulk(hello), Reply::Integer(may_follow.into())]))
@@ -157,12 +159,12 @@ fn hello(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandEr
 }
 
 fn discard(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    let site = context.gateway.site.clone();
+    let site = context.gateway.replication.site.clone();
     Ok(atomic::start(async move { site.discard().await.map(|()| Reply::OK) }))
 }
 
 fn forget(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
-    let (site, identity) = (context.gateway.site.clone(), next_name(&mut args)?);
+    let (site, identity) = (context.gateway.replication.site.clone(), next_name(&mut args)?);
     let limit = context.gateway.config.request_timeout;
     Ok(atomic::start(async move {
         let was_known =
@@ -178,7 +180,7 @@ fn take(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Com
     }
     let (gateway, frame, mut applied) = (context.gateway.clone(), args.rest().concat(), Applied::default());
     Ok(atomic::start(async move {
-        let outcome = Box::pin(gateway.site.take(&frame, &mut applied)).await;
+        let outcome = Box::pin(gateway.replication.site.take(&frame, &mut applied)).await;
         if applied.functions {
             gateway.scripting.functions().reread().await;
         }
@@ -193,7 +195,7 @@ fn promote(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, 
     let (gateway, force) = (context.gateway.clone(), args.take_keyword("FORCE"));
     args.finish()?;
     Ok(atomic::start(async move {
-        let moment = gateway.site.promote(force).await?;
+        let moment = gateway.replication.site.promote(force).await?;
         announce_site_role(&gateway);
         Ok(moment.map_or(Reply::Null, |at| Reply::Integer(at.0)))
     }))
@@ -203,7 +205,7 @@ fn demote(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, C
     let (gateway, is_planned) = (context.gateway.clone(), args.take_keyword("PLANNED"));
     args.finish()?;
     Ok(atomic::start(async move {
-        gateway.site.demote(is_planned, &gateway.source.followers()).await?;
+        gateway.replication.site.demote(is_planned, &gateway.replication.source.followers()).await?;
         announce_site_role(&gateway);
         Ok(Reply::OK)
     }))

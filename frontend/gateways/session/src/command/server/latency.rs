@@ -105,7 +105,7 @@ pub(super) static LATENCY: Spec = Spec {
 };
 
 fn latest(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    let rows = context.gateway.latency.series().into_iter().filter_map(|(event, series)| {
+    let rows = context.gateway.stats.latency.series().into_iter().filter_map(|(event, series)| {
         let Sample { second, millis } = *series.samples.back()?;
         let numbers = [second, millis, series.worst_millis].map(Reply::Integer);
         Some(Reply::Array([Reply::bulk(event)].into_iter().chain(numbers).collect()))
@@ -123,11 +123,11 @@ fn history(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, 
 }
 
 fn find(gateway: &Gateway, event: &[u8]) -> Option<(&'static str, Series)> {
-    gateway.latency.series().into_iter().find(|(name, _)| name.as_bytes().eq_ignore_ascii_case(event))
+    gateway.stats.latency.series().into_iter().find(|(name, _)| name.as_bytes().eq_ignore_ascii_case(event))
 }
 
 fn reset(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
-    let monitor = &context.gateway.latency;
+    let monitor = &context.gateway.stats.latency;
     let forgotten = if args.is_empty() {
         monitor.reset(None)
     } else {
@@ -161,7 +161,7 @@ fn histogram(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending
 }
 
 fn doctor(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    let monitor = &context.gateway.latency;
+    let monitor = &context.gateway.stats.latency;
     let mut text = String::new();
     let series = monitor.series();
     if monitor.threshold_ms() == 0 {

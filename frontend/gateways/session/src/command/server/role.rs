@@ -71,11 +71,11 @@ fn role(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandErr
         let names = gateway.config.sentinel_names.iter().cloned().map(Reply::bulk);
         return Ok(Pending::Ready(Reply::array([Reply::bulk("sentinel"), Reply::array(names)])));
     }
-    let (roles, offset) = (Roles::new(gateway, peer), gateway.replication_offset());
+    let (roles, offset) = (Roles::new(gateway, peer), gateway.replication().offset());
     if let Some(upstream) = roles.upstream() {
         return Ok(Pending::Ready(describe_replica(&upstream, offset)));
     }
-    let followers = gateway.source.followers().into_iter().filter(|it| !it.is_loading);
+    let followers = gateway.replication.source.followers().into_iter().filter(|it| !it.is_loading);
     let followers = followers.map(|it| [it.host, it.port.to_string(), it.offset.to_string()]);
     let standbys = roles.own_replicas().map(|standby| {
         let (host, port) = split(&standby.address);

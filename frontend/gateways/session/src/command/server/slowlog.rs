@@ -83,7 +83,7 @@ fn get(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Comm
         }
         _ => return Err(wrong_subcommand_arity("SLOWLOG", "GET")),
     };
-    let entries = context.gateway.slowlog.newest(count, &context.session.viewer());
+    let entries = context.gateway.stats.slowlog.newest(count, &context.session.viewer());
     Ok(Pending::Ready(Reply::array(entries.into_iter().map(describe))))
 }
 
@@ -99,10 +99,10 @@ fn describe(entry: Entry) -> Reply {
 }
 
 fn len(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    Ok(Pending::Ready(Reply::length(context.gateway.slowlog.len())))
+    Ok(Pending::Ready(Reply::length(context.gateway.stats.slowlog.len())))
 }
 
 fn reset(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    context.gateway.slowlog.clear();
+    context.gateway.stats.slowlog.clear();
     Ok(Pending::Ready(Reply::OK))
 }

@@ -72,7 +72,8 @@ pub(super) static PSYNC: Spec = Spec {
 fn psync(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, CommandError> {
     let (history, next) = (String::from_utf8_lossy(&args.next_bytes()?).into_owned(), args.next_i64()?);
     args.finish()?;
-    let (options, Gateway { config, source, site, .. }) = (context.session.sync.clone(), &**context.gateway);
+    let (options, Gateway { config, replication, .. }) = (context.session.sync.clone(), &**context.gateway);
+    let (source, site) = (&replication.source, &replication.site);
     if options.functions_only {
         return Err(CommandError::text(NO_REPLICAS));
     }
@@ -142,7 +143,7 @@ fn configure(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending
                 options.announced_host = is_valid.then(|| String::from_utf8_lossy(host).into());
             }
             (b"tercet-site", _) => {
-                context.gateway.source.check_unsharded()?;
+                context.gateway.replication.source.check_unsharded()?;
                 options.site = Some(value[..].into());
             }
             (b"version", version) => {

@@ -7,8 +7,8 @@ use tercet_runner::Pending;
 
 use super::super::ROW;
 use super::ADMIN;
-use crate::ReplyMode;
 use crate::command::{Handler, SessionContext, Spec};
+use crate::state::ReplyMode;
 
 pub(super) static REPLY: Spec = Spec {
     name: "reply",

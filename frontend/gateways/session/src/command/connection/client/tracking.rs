@@ -9,9 +9,9 @@ use tercet_messaging::tracking::{Mode, Prefixes, Tracker};
 use tercet_runner::Pending;
 
 use super::super::ROW;
-use super::list::redirect_id;
 use crate::clients::Clients;
 use crate::command::{Handler, SessionContext, Spec};
+use crate::description::redirect_id;
 
 /// The maximum total size, in bytes, of the prefixes that one client tracks.
 const PREFIXES_BYTES_MAX: usize = 1024 * 1024;

@@ -134,7 +134,7 @@ impl Topology {
         nodes[0].slots.push(0..=SLOTS - 1);
         let epoch = gateway.recent_status(Instant::now()).epoch;
         let epoch = if gateway.failover.was_resharded() { first_epoch(epoch, 0) } else { epoch };
-        let offset = gateway.replication_offset();
+        let offset = gateway.replication().offset();
         nodes.iter_mut().for_each(|node| (node.epoch, node.offset) = (epoch, offset));
         Ok(Self { nodes, asked: asked.unwrap_or(0) })
     }
@@ -145,7 +145,7 @@ impl Topology {
         let (all, own_name) = (roles.frontends(), gateway.failover.own_name());
         let asked = all.iter().position(|it| it.name == own_name).filter(|_| !map.places.is_empty())?;
         let mut nodes: Vec<_> = all.iter().map(|it| Node::of(gateway, it, true)).collect();
-        nodes[asked].offset = gateway.replication_offset();
+        nodes[asked].offset = gateway.replication().offset();
         for (partitions, place) in &map.places {
             let owner = match place {
                 ShardOwner::There(other) => all

@@ -9,7 +9,7 @@ use tercet_config::Config;
 use super::syntax::Syntax::{Integer, Memory, OneOf, Other, YesNo};
 use super::syntax::{self, Syntax};
 use crate::gateway::Gateway;
-use crate::{clients, saving, slowlog};
+use crate::{clients, save_history, slowlog};
 
 pub(super) struct Parameter {
     pub name: &'static str,
@@ -140,7 +140,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     ),
     fixed("cluster-enabled", |g| yes_no(g.is_cluster())),
     fixed("databases", |g| g.config.databases.to_string()),
-    fixed("dbfilename", |_| saving::FILE_NAME.to_owned()),
+    fixed("dbfilename", |_| save_history::FILE_NAME.to_owned()),
     fixed("dir", |g| g.save_dir().map_or_else(String::new, |dir| dir.display().to_string())),
     remembered("dynamic-hz", "yes", YesNo),
     encoding_limit!("hash-max-listpack-entries", hash_entries, COUNT),
@@ -149,9 +149,9 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     remembered("hz", "10", COUNT),
     live(
         "latency-monitor-threshold",
-        |g| g.latency.threshold_ms().to_string(),
+        |g| g.stats.latency.threshold_ms().to_string(),
         COUNT,
-        |g, value| g.latency.set_threshold_ms(parsed(value)),
+        |g, value| g.stats.latency.set_threshold_ms(parsed(value)),
     ),
     remembered("latency-tracking", "yes", YesNo),
     remembered("latency-tracking-info-percentiles", "50 99 99.9", Other(syntax::percentiles)),
@@ -176,9 +176,9 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     encoding_limit!("list-max-listpack-size", list_size, Integer(i32::MIN as i64, i32::MAX as i64)),
     live(
         "maxclients",
-        |g| g.clients_max.load(Relaxed).to_string(),
+        |g| g.clients.len_max().to_string(),
         Integer(1, u32::MAX as i64),
-        |g, value| g.clients_max.store(parsed(value), Relaxed),
+        |g, value| g.clients.set_len_max(parsed(value)),
     ),
     live(
         "maxmemory",
@@ -218,7 +218,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         Other(|text| Ok(text.parse::<EventClasses>()?.to_string())),
         |g, value| g.hub().set_event_classes(parsed(value)),
     ),
-    fixed("port", |g| g.port.to_string()),
+    fixed("port", |g| g.identity.port.to_string()),
     fixed("protected-mode", |g| yes_no(g.config.protected_mode)),
     pinned(
         "proto-max-bulk-len",
@@ -244,15 +244,15 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     encoding_limit!("set-max-listpack-value", set_value, Memory),
     live(
         "slowlog-log-slower-than",
-        |g| g.slowlog.slower_than_us().to_string(),
+        |g| g.stats.slowlog.slower_than_us().to_string(),
         Integer(-1, i64::MAX),
-        |g, value| g.slowlog.set_slower_than_us(parsed(value)),
+        |g, value| g.stats.slowlog.set_slower_than_us(parsed(value)),
     ),
     live(
         "slowlog-max-len",
-        |g| g.slowlog.len_max().to_string(),
+        |g| g.stats.slowlog.len_max().to_string(),
         Integer(0, slowlog::LEN_MAX),
-        |g, value| g.slowlog.set_len_max(parsed(value)),
+        |g, value| g.stats.slowlog.set_len_max(parsed(value)),
     ),
     remembered("stop-writes-on-bgsave-error", "yes", YesNo),
     encoding_limit!("stream-node-max-bytes", stream_node_bytes, Memory),
@@ -265,9 +265,9 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     ),
     live(
         "timeout",
-        |g| g.idle_seconds_max.load(Relaxed).to_string(),
+        |g| g.clients.idle_seconds_max().to_string(),
         SMALL_COUNT,
-        |g, value| g.idle_seconds_max.store(parsed(value), Relaxed),
+        |g, value| g.clients.set_idle_seconds_max(parsed(value)),
     ),
     fixed("tls-auth-clients-user", |g| g.config.certificate_user.to_string()),
     live(

@@ -116,7 +116,7 @@ fn identity(facts: &Facts<'_>, out: &mut String) {
 
 fn server(facts: &Facts<'_>, out: &mut String) {
     let gateway = facts.gateway;
-    let uptime = gateway.started_at.elapsed().as_secs();
+    let uptime = gateway.identity.started_at.elapsed().as_secs();
     identity(facts, out);
     field(out, "tercet_version", env!("CARGO_PKG_VERSION"));
     if let Some(shards) = gateway.coordinator.shards() {
@@ -126,9 +126,9 @@ fn server(facts: &Facts<'_>, out: &mut String) {
     field(out, "arch_bits", usize::BITS);
     field(out, "multiplexing_api", "tokio");
     field(out, "process_id", std::process::id());
-    field(out, "run_id", &gateway.run_id);
+    field(out, "run_id", &gateway.identity.run_id);
     let sentinel = gateway.config.sentinel_listen.filter(|_| facts.port == Port::Sentinel);
-    field(out, "tcp_port", sentinel.map_or(gateway.port, |address| address.port()));
+    field(out, "tcp_port", sentinel.map_or(gateway.identity.port, |address| address.port()));
     field(out, "server_time_usec", tercet_common::UnixMillis::now().0 * 1000);
     field(out, "uptime_in_seconds", uptime);
     field(out, "uptime_in_days", uptime / 86_400);
@@ -138,7 +138,7 @@ fn server(facts: &Facts<'_>, out: &mut String) {
 fn clients(facts: &Facts<'_>, out: &mut String) {
     field(out, "connected_clients", facts.gateway.clients.len());
     field(out, "cluster_connections", 0);
-    field(out, "maxclients", facts.gateway.clients_max.load(Ordering::Relaxed));
+    field(out, "maxclients", facts.gateway.clients.len_max());
     field(out, "blocked_clients", facts.gateway.coordinator.waiters().len() + facts.gateway.clients.paused());
     field(out, "tracking_clients", facts.gateway.hub().tracking().totals().clients);
     field(out, "pubsub_clients", facts.gateway.clients.subscribed());
@@ -167,7 +167,7 @@ fn memory(facts: &Facts<'_>, out: &mut String) {
     field(out, "maxmemory_policy", settings.policy);
     field(out, "mem_fragmentation_ratio", format_args!("{:.2}", ratio(resident, used)));
     field(out, "mem_fragmentation_bytes", i128::from(resident) - i128::from(used));
-    let backlog_bytes = facts.gateway.source.overview().bytes;
+    let backlog_bytes = facts.gateway.replication.source.overview().bytes;
     field(out, "mem_replication_backlog", backlog_bytes);
     field(out, "mem_total_replication_buffers", backlog_bytes);
     field(out, "mem_clients_normal", facts.gateway.hub().ledger().bytes());
@@ -264,7 +264,7 @@ fn stats(facts: &Facts<'_>, out: &mut String) {
     ] {
         field(out, &format!("acl_access_denied_{name}"), facts.gateway.users.log().total(reason));
     }
-    let syncs = facts.gateway.source.overview();
+    let syncs = facts.gateway.replication.source.overview();
     field(out, "sync_full", syncs.snapshots);
     field(out, "sync_partial_ok", syncs.continuations);
     field(out, "sync_partial_err", syncs.refused_continuations);
@@ -287,8 +287,8 @@ fn stats(facts: &Facts<'_>, out: &mut String) {
 }
 
 fn replication(facts: &Facts<'_>, out: &mut String) {
-    let (gateway, status) = (facts.gateway, facts.gateway.replication());
-    let Overview { backlog, offset: end, .. } = gateway.source.overview();
+    let (gateway, status) = (facts.gateway, facts.gateway.replication().status());
+    let Overview { backlog, offset: end, .. } = gateway.replication.source.overview();
     match facts.roles.upstream() {
         Some(upstream) => replica(gateway, &upstream, end, out),
         None => field(out, "role", "master"),
@@ -318,7 +318,8 @@ fn replication(facts: &Facts<'_>, out: &mut String) {
             format_args!("ip={host},port={port},state=online,offset={end},lag=0"),
         );
     }
-    let (history, len) = backlog.as_ref().map_or((&gateway.run_id, 0), |(end, len)| (&end.history, *len));
+    let (history, len) =
+        backlog.as_ref().map_or((&gateway.identity.run_id, 0), |(end, len)| (&end.history, *len));
     field(out, "master_failover_state", "no-failover");
     field(out, "master_replid", history);
     field(out, "master_replid2", format_args!("{:040}", 0));
@@ -340,7 +341,7 @@ fn replication(facts: &Facts<'_>, out: &mut String) {
         );
     }
     if let Some(source) = status.source {
-        field(out, "tercet_upstream", gateway.site.upstream().join(","));
+        field(out, "tercet_upstream", gateway.replication.site.upstream().join(","));
         field(out, "tercet_source", source.identity);
         field(out, "tercet_source_lag_ms", source.lag_ms.map_or(-1, u64::cast_signed));
         field(out, "tercet_source_snapshot_in_progress", u8::from(source.is_loading));

@@ -178,7 +178,7 @@ fn id_of(frontend: &FrontendStatus) -> String {
 }
 
 fn describe_master(gateway: &Gateway, roles: &Roles, master: &FrontendStatus, name: Bytes) -> Reply {
-    Fields::new(name, &master.address, &gateway.run_id, "master")
+    Fields::new(name, &master.address, &gateway.identity.run_id, "master")
         .with_role("master")
         .with("config-epoch", gateway.recent_status(Instant::now()).epoch)
         .with("num-slaves", roles.replicas().count())
@@ -263,7 +263,7 @@ fn masters(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, Command
 }
 
 fn replicas(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
-    let (roles, offset) = (one_shard(context)?.0, context.gateway.replication_offset());
+    let (roles, offset) = (one_shard(context)?.0, context.gateway.replication().offset());
     let replicas = roles.replicas().map(|(replica, upstream)| describe_replica(replica, &upstream, offset));
     Ok(Pending::Ready(Reply::array(replicas)))
 }

@@ -11,36 +11,13 @@ use tercet_coordinator::status::shared_address;
 use tercet_table::{Entry, slot_of};
 
 use super::moved;
-use crate::Session;
 use crate::gateway::Gateway;
+use crate::state::Session;
 
 /// The number of different slots that a client must send to the right frontend, without a MOVED between them, to be
 /// taken for a cluster client.
 const HITS_MIN: u32 = 8;
 const MERGED: &str = "the shards have been merged; read CLUSTER SLOTS and send the command again";
-
-/// Observations of a client's behaviour, from which the frontend guesses whether it is a Redis
-/// Cluster client. They are part of a saved session.
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct ClientHints {
-    /// A bitmap of the hash slots, modulo 64, for which the client has come to the right one of several frontends
-    /// since its last MOVED.
-    #[prost(uint64, tag = "1")]
-    hits: u64,
-    /// Whether the client has sent READONLY, and so expects replicas to serve its reads.
-    #[prost(bool, tag = "2")]
-    pub(crate) reads_replicas: bool,
-    #[prost(bool, tag = "3")]
-    knows_of_merge: bool,
-    /// Whether the client has listed or counted the keys of some shards, which is of no use without
-    /// those of the others.
-    #[prost(bool, tag = "4")]
-    has_listed: bool,
-    /// Whether the client has sent CONFIG GET without the permission. No sentinel has that command, so the client
-    /// takes this port for a data server.
-    #[prost(bool, tag = "5")]
-    pub(crate) was_denied_config: bool,
-}
 
 impl Session {
     pub(crate) fn is_redis_py(&self) -> bool {
