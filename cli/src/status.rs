@@ -8,7 +8,7 @@ use indicatif::{DecimalBytes, HumanCount};
 use tercet_cli::units::age;
 use tercet_coordinator::health::Severity;
 use tercet_coordinator::overview::{DataSize, FailureCost, NOT_COUNTED, latency, without_load, worker_state};
-use tercet_coordinator::status::{ClusterStatus, Health};
+use tercet_coordinator::status::{ClusterStatus, Health, SizeLimitStatus};
 
 use crate::frontend::{Frontend, FrontendAt};
 use crate::node::{self, Trouble};
@@ -97,6 +97,7 @@ pub(crate) fn render(status: &ClusterStatus) -> String {
         .flat_map(|it| [(it.severity.into_str(), it.to_string()), ("", format!("→ {}", it.remedy))]);
     for (name, value) in head
         .into_iter()
+        .chain(status.size_limit.as_ref().map(|limit| ("limit", size_limit(limit))))
         .chain(shards(status))
         .chain(archive)
         .chain(followers)
@@ -167,6 +168,11 @@ fn keys(status: &ClusterStatus) -> String {
     let Some(size) = DataSize::of(status) else { return NOT_COUNTED.to_owned() };
     let (keys, bytes) = (HumanCount(size.keys), DecimalBytes(size.bytes));
     format!("{keys} ({bytes}){}, as counted a few seconds ago", size.scope())
+}
+
+fn size_limit(SizeLimitStatus { bytes, bytes_max, set_by, policy }: &SizeLimitStatus) -> String {
+    let (bytes, bytes_max) = (DecimalBytes(*bytes), DecimalBytes(*bytes_max));
+    format!("{bytes} of {bytes_max} are used, with {policy}; `{set_by}` sets that limit")
 }
 
 fn summary(status: &ClusterStatus) -> &'static str {

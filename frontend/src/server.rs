@@ -240,6 +240,10 @@ async fn listen(
 ) -> Result<TcpListener, StartError> {
     let failed = |source| StartError::Listen { protocol, setting, address: *address, source };
     let listener = TcpListener::bind(*address).await.map_err(failed)?;
+    // Sandboxes that imitate Linux may lack the option.
+    if let Err(error) = listener.limit_unsent_bytes() {
+        tracing::warn!(%error, "cannot limit the output that the kernel queues for a {protocol} client");
+    }
     *address = listener.local_addr().map_err(failed)?;
     Ok(listener)
 }

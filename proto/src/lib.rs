@@ -11,6 +11,7 @@ pub mod earlier;
 pub mod echo;
 pub mod jobs;
 pub mod life;
+pub mod limit;
 pub mod listing;
 pub mod peer;
 pub mod scan;

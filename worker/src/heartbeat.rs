@@ -15,7 +15,7 @@ use tercet_monitoring::metrics::{DAMAGE_FOUND, DAMAGED_PARTITIONS};
 use tercet_monitoring::symptom::WithCauses;
 use tercet_proto::convert::partition_from_wire;
 use tercet_proto::v1::controller_client::ControllerClient;
-use tercet_proto::{jobs, life, symptom, v1};
+use tercet_proto::{jobs, life, limit, symptom, v1};
 use tercet_retry::backoff::BackoffPolicy;
 use tercet_settings::Secret;
 use tercet_tls::{Tls, grpc};
@@ -163,7 +163,7 @@ pub(crate) async fn probe(
                 commit_running_micros: running.as_micros() as u64,
                 work_fails,
                 is_short_of_disk: usage.is_short_of_disk,
-                is_at_limit: usage.is_at_limit,
+                limit: usage.limit.map(limit::to_wire),
                 space,
             });
         });

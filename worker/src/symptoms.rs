@@ -79,9 +79,7 @@ pub(crate) fn of_disk(usage: Usage) -> Option<Symptom> {
     let name = if usage.is_short_of_disk { Name::DiskNearlyFull } else { Name::DiskFilling };
     if usage.is_disk_a_limit {
         let (room, limit) = (free_bytes.saturating_sub(total_bytes / 4) >> 20, total_bytes >> 20);
-        let cause = format!(
-            "its tables, dead rows included, may grow by {room} MiB under their limit of {limit} MiB"
-        );
+        let cause = format!("its tables may grow by {room} MiB under their limit of {limit} MiB");
         return (free_bytes < total_bytes / 5 * 2).then(|| Symptom::new(name, cause));
     }
     (usage.is_short_of_disk || free_bytes < FREE_BYTES_LOW.min(total_bytes / 3))

@@ -42,7 +42,7 @@ impl Role for ServeRole {
             BYTES_MAX,
             "SIZE",
             "4GiB",
-            "The most that Tercet's tables take in the database; commands that add data get OOM by three quarters of it",
+            "The most that Tercet's tables take in the database; the data may fill about three quarters of it",
         ),
         Setting::new(
             "rest",

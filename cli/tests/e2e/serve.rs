@@ -26,6 +26,8 @@ use crate::support::load::{Load, Values};
 use crate::support::resp::{Client, Reply, encode, flatten};
 use crate::support::{Cluster, eventually, in_time, processes, tercet, within};
 
+mod size;
+
 /// The password in the database's URL. The tests' servers trust every local client, and ignore it.
 const DATABASE_PASSWORD: &str = "Zebra4711";
 

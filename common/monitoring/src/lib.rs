@@ -2,6 +2,7 @@
 
 pub mod activity;
 pub mod jobs;
+pub mod limit;
 pub mod metrics;
 pub mod status;
 pub mod symptom;

@@ -134,7 +134,7 @@ metrics! {
     EXPIRED_KEYS = Counter "tercet_expired_keys_total" [] "Keys deleted because they had expired.";
     EVICTED_KEYS = Counter "tercet_evicted_keys_total" [] "Keys deleted to keep the data within maxmemory.";
     DATASET_BYTES = Gauge "tercet_dataset_bytes" [] "Size of the data as maxmemory counts it; 0 while there is no limit.";
-    MAXMEMORY_BYTES = Gauge "tercet_maxmemory_bytes" [] "The limit on the size of the data; 0: none.";
+    MAXMEMORY_BYTES = Gauge "tercet_maxmemory_bytes" [] "The limit on the size of the data: maxmemory, or the room in database-bytes-max if that is lower; 0: none.";
     READ_RESULTS = Counter "tercet_read_results_total" ["result"] "Reads by result (hit, miss).";
 
     // Frontend: replicas.

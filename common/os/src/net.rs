@@ -18,6 +18,12 @@ use crate::dns;
 use crate::simulation;
 
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// The unsent bytes at which the kernel takes no more output for a client. It is enough to keep a fast line busy until
+/// the writer has been woken.
+const UNSENT_BYTES_MAX: usize = 64 * 1024;
+/// The memory that the kernel holds for a client that has stopped reading: [`UNSENT_BYTES_MAX`], and the segment that
+/// crosses that mark.
+pub const STALLED_SOCKET_BYTES: usize = UNSENT_BYTES_MAX + 64 * 1024;
 
 /// Evaluates the first expression for a real socket, and the last one for a simulated one.
 macro_rules! either {
@@ -79,6 +85,15 @@ impl TcpListener {
             return simulator.listen(address).map(Self::Simulated);
         }
         tokio::net::TcpListener::bind(address).await.map(Self::Real)
+    }
+
+    /// Limits the output that the kernel queues for each connection that is accepted from now on. Without that, it takes
+    /// megabytes for a client that does not read, which a container's limit counts but the resident size does not show.
+    /// Bytes that are on their way do not count, so a distant client is not slowed down. Only Linux has this option.
+    pub fn limit_unsent_bytes(&self) -> io::Result<()> {
+        #[cfg(target_os = "linux")]
+        either!(self, listener => SockRef::from(listener).set_tcp_notsent_lowat(UNSENT_BYTES_MAX as u32)?, _ => ());
+        Ok(())
     }
 
     /// Waits for the next connection, and outlasts failures as [`keep_accepting`] does.
@@ -240,6 +255,26 @@ mod tests {
     use std::cell::RefCell;
 
     use super::*;
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn the_kernel_takes_little_output_for_a_client_that_does_not_read() {
+        let listener = TcpListener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+        listener.limit_unsent_bytes().unwrap();
+        let client = tokio::net::TcpSocket::new_v4().unwrap();
+        client.set_recv_buffer_size(4_096).unwrap();
+        let client_bytes = client.recv_buffer_size().unwrap() as usize;
+        let _client = client.connect(listener.local_addr().unwrap()).await.unwrap();
+        let (server, _) = listener.accept().await;
+        // A connection that has been fast has a buffer of this size or more.
+        match &server {
+            TcpStream::Real(stream) => SockRef::from(stream).set_send_buffer_size(1 << 20).unwrap(),
+            #[cfg(feature = "simulation")]
+            TcpStream::Simulated(_) => unreachable!("no simulation runs"),
+        }
+        let taken: usize = std::iter::from_fn(|| server.try_write(&[0; 10_000]).ok()).sum();
+        assert!((1..=STALLED_SOCKET_BYTES + client_bytes).contains(&taken), "{taken}");
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_failed_accept_is_repeated_after_a_pause_unless_only_its_client_has_left() {

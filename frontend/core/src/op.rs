@@ -84,6 +84,8 @@ pub enum Busy {
     Checkpoint,
     #[error("eviction has not freed enough memory in time")]
     Eviction,
+    #[error("a vacuum has not made room within 'database-bytes-max' in time")]
+    Vacuum,
     #[error("a search index has not caught up with the writes in time")]
     Indexing,
     #[error("the workers have too much to do")]

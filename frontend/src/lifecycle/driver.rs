@@ -13,6 +13,7 @@ use futures_util::{FutureExt, StreamExt};
 use metrics_exporter_prometheus::PrometheusHandle;
 use tercet_common::{Database, Epoch, Incarnation};
 use tercet_config::Config;
+use tercet_hub::disks::DiskState;
 use tercet_membership::MembershipHandle;
 use tercet_membership::reconciler::{self, Action, Peer, Reconciler, Situation, period};
 use tercet_monitoring::metrics;
@@ -202,14 +203,11 @@ impl Driver {
     fn tick(&mut self) {
         let gateway = &self.instance.gateways.resp;
         // Only a tenure can tell when the disks have room again.
-        gateway.hub().size_limit().are_disks_short.fetch_and(!self.held.is_empty(), Ordering::Relaxed);
+        if self.held.is_empty() {
+            gateway.hub().set_disks(DiskState::default());
+        }
         self.held.values_mut().for_each(|held| held.check(gateway, self.workers));
-        gateway
-            .admission
-            .set_debt(self.running().map(|held| held.cluster.checkpoint_debt()).fold(0.0, f64::max));
-        gateway
-            .admission
-            .set_write_pause(self.running().filter_map(|held| held.cluster.healing.write_pause()).max());
+        gateway.admission.report_backlogs(self.running().flat_map(|held| held.cluster.backlogs()));
         if self.running().any(|held| held.cluster.take_epoch_refusal()) {
             self.membership.membership().reread();
         }

@@ -506,8 +506,8 @@ pub struct Usage {
     pub rebuilds: u64,
     /// Whether the disk is so full that the data must not grow: see [`Reserve`].
     pub is_short_of_disk: bool,
-    /// Whether dead rows have brought the schema so near its limit that clients must not write at all.
-    pub is_at_limit: bool,
+    /// The state of the limit on the schema's bytes, if there is one.
+    pub limit: Option<tercet_monitoring::limit::LimitReport>,
     /// The disk space that copies and repairs may still use. `None` if the worker cannot see the disk.
     pub room: Option<Room>,
     /// Whether commits succeed, but might not survive a power cut.

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use tercet_changes::IndexStatus;
 use tercet_common::WorkerId;
 use tercet_common::key::SLOTS;
+use tercet_hub::Hub;
 use tercet_monitoring::jobs::JobStatus;
 pub use tercet_monitoring::status::{ArchiveStatus, Health, RefusedWorker};
 use tercet_monitoring::symptom::Symptom;
@@ -35,6 +36,9 @@ pub struct ClusterStatus {
     /// Whether this is `tercet serve`, which is meant to keep one copy in one database.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub one_database: bool,
+    /// The limit on the size of the data, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size_limit: Option<SizeLimitStatus>,
     pub workers: Vec<WorkerStatus>,
     #[serde(default)]
     pub refused_workers: Vec<RefusedWorker>,
@@ -150,6 +154,29 @@ impl std::fmt::Display for Versions<'_> {
         }
         let each = self.0.iter().map(|(version, parts)| format!("{version} on {}", parts.join(", ")));
         write!(f, "MIXED: {}", each.collect::<Vec<_>>().join("; "))
+    }
+}
+
+/// The limit on the size of the data that is in effect. Sizes are in bytes, as `maxmemory` counts them.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct SizeLimitStatus {
+    pub bytes: u64,
+    pub bytes_max: u64,
+    /// The setting from which `bytes_max` follows: `maxmemory` or `database-bytes-max`.
+    pub set_by: String,
+    /// The setting `maxmemory-policy`.
+    pub policy: String,
+}
+
+impl SizeLimitStatus {
+    pub fn of(hub: &Hub) -> Option<Self> {
+        let settings = hub.size_limit().settings();
+        Some(Self {
+            bytes: hub.limited_bytes()?,
+            bytes_max: settings.effective_max().cast_unsigned(),
+            set_by: if settings.is_set_by_database() { "database-bytes-max" } else { "maxmemory" }.to_owned(),
+            policy: settings.policy.to_string(),
+        })
     }
 }
 

@@ -9,6 +9,8 @@
 //! their own: [`tercet_messaging`], [`tercet_changes`] and [`tercet_maxmemory`].
 
 mod announcement;
+pub mod backpressure;
+pub mod disks;
 pub mod field_expiry;
 pub mod ledger;
 pub mod offset;
@@ -28,6 +30,7 @@ use tercet_monitoring::symptom::BackgroundWork;
 use tercet_scheduler::Scheduler;
 
 pub use self::announcement::{Announcement, Unblocked};
+use self::disks::{DiskState, Disks};
 use self::field_expiry::FieldExpirySchedule;
 use self::ledger::Ledger;
 use self::offset::ReplicationOffset;
@@ -35,7 +38,7 @@ use self::raw::RawStrings;
 pub use self::tentative::TentativeHub;
 use self::watches::Watches;
 use tercet_changes::Changes;
-use tercet_maxmemory::size_limit::{Settings, SizeLimit};
+use tercet_maxmemory::size_limit::{DatabaseRoom, Settings, SizeLimit};
 use tercet_maxmemory::usage::UsageTable;
 use tercet_messaging::channels::Channels;
 use tercet_messaging::inbox::{Inbox, InboxLimits};
@@ -64,6 +67,7 @@ struct Shared {
     monitors: Monitors,
     usage: UsageTable,
     size_limit: SizeLimit,
+    disks: Disks,
     raw_strings: RawStrings,
     field_expiry_schedule: FieldExpirySchedule,
     watches: Watches,
@@ -159,6 +163,32 @@ impl Hub {
     /// Changes `maxmemory` or its policy.
     pub fn change_size_limit(&self, change: impl FnOnce(&mut Settings)) {
         self.shared.usage.follow(&self.shared.size_limit.change(change));
+    }
+
+    pub fn disks(&self) -> &Disks {
+        &self.shared.disks
+    }
+
+    /// Takes what the workers have said about their room. The room in a single database also limits the data's size.
+    pub fn set_disks(&self, state: DiskState) {
+        let signed = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
+        let room = state.limit.map(|limit| DatabaseRoom {
+            bytes_max: signed(limit.data_bytes_max),
+            cache_bytes_max: signed(limit.cache_bytes_max),
+        });
+        match (self.size_limit().settings().database, room) {
+            (None, Some(_)) => self.change_size_limit(|settings| settings.database = room),
+            (Some(old), Some(new)) if old != new => self.size_limit().move_room(new),
+            _ => {}
+        }
+        self.shared.disks.set(state);
+    }
+
+    /// The size of the data in bytes, as it is compared with [the limit](Settings::effective_max). It is `None` if there
+    /// is no limit.
+    pub fn limited_bytes(&self) -> Option<u64> {
+        let estimate = self.size_limit().size().map(i64::cast_unsigned);
+        estimate.or_else(|| self.disks().state().limit.map(|limit| limit.data_bytes))
     }
 
     /// Records an access that is no command, such as a GET over REST.

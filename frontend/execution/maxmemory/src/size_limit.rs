@@ -4,6 +4,9 @@
 //! adds what it has changed. A blind write cannot subtract what it replaces, and expiry goes unseen,
 //! so this estimate errs on the high side. Alone it only decides when to ask again and when writers
 //! wait: keys are evicted, and writes refused, only as far as the workers confirm it.
+//!
+//! Under `tercet serve`, the room in the database is a second limit on the same size, and the lower one
+//! [is in effect](Settings::effective_max).
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64};
@@ -25,8 +28,8 @@ pub const TOLERANCE_SHARE: i64 = 2 * SLACK_SHARE;
 #[derive(smart_default::SmartDefault)]
 pub struct SizeLimit {
     state: watch::Sender<State>,
-    /// The limit `maxmemory` in bytes, or 0 for none. It is a copy of the setting, which commands read
-    /// without a lock.
+    /// The size in bytes above which writes are refused if nothing can be evicted, or 0 unless the limit
+    /// [is enforced](Settings::is_enforced). It is a copy from the settings, which commands read without a lock.
     bytes_max: AtomicI64,
     /// The estimated size of the data in this frontend's shards, in bytes.
     size: AtomicI64,
@@ -44,24 +47,11 @@ pub struct SizeLimit {
     /// Whether the last count was above the limit and found nothing to evict. Writes are then refused while
     /// the size is above the limit.
     is_stuck: AtomicBool,
-    /// Whether some partition has no quorum of workers with room on their disks.
-    pub are_disks_short: AtomicBool,
-    /// Whether the shortage is that of `database-bytes-max`, and has no room for deletions either.
-    pub is_database_at_limit: AtomicBool,
-    /// Of the disks that are short of space, the one with the smallest share of its reserve left.
-    pub tightest_disk: parking_lot::Mutex<ShortDisk>,
-    pub evicted_keys: AtomicU64,
+    /// The number of keys that were evicted since the statistics were reset.
+    evicted_keys: AtomicU64,
     /// `maxmemory-samples`: how many keys are looked at for each that is evicted.
     #[default(5.into())]
-    pub samples: AtomicU32,
-}
-
-/// A worker's disk that is short of space.
-#[derive(Clone, Copy, Default, Debug)]
-pub struct ShortDisk {
-    pub free_bytes: u64,
-    /// The bytes that are to stay free, or 0 if the worker does not say.
-    pub reserve_bytes: u64,
+    samples: AtomicU32,
 }
 
 #[derive(Default)]
@@ -93,18 +83,72 @@ pub struct Settings {
     /// The limit `maxmemory` in bytes, or 0 for no limit.
     pub bytes_max: i64,
     pub policy: EvictionPolicy,
+    /// The room in the database of `tercet serve`. It is `None` in a cluster.
+    pub database: Option<DatabaseRoom>,
     /// A number that rises with each change of the settings and with each flush. Both invalidate a count that
-    /// is under way.
+    /// is under way. A [change of the room](SizeLimit::move_room) does not.
     pub version: u64,
 }
 
+/// The sizes of the data, in bytes, that a single database has room for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DatabaseRoom {
+    /// The size at which it is full.
+    pub bytes_max: i64,
+    /// The size that leaves room for the rows of evicted keys.
+    pub cache_bytes_max: i64,
+}
+
 impl Settings {
+    /// The size in bytes from which keys are evicted or, without eviction, writes are refused. It is the lower of
+    /// `maxmemory` and the room in the database, and 0 if there is neither.
+    pub fn effective_max(self) -> i64 {
+        self.lower_of(
+            self.database.map(|room| if self.evicts() { room.cache_bytes_max } else { room.bytes_max }),
+        )
+    }
+
+    /// The size in bytes above which writes are refused if the policy finds nothing to evict. Such a store has no
+    /// turnover, so it may use all the room in the database.
+    fn refusing_max(self) -> i64 {
+        self.lower_of(self.database.map(|room| room.bytes_max))
+    }
+
+    /// The figure for [`SizeLimit::bytes_max`].
+    fn enforced_max(self) -> i64 {
+        if self.is_enforced() { self.refusing_max() } else { 0 }
+    }
+
+    fn lower_of(self, room: Option<i64>) -> i64 {
+        room.filter(|room| self.bytes_max == 0 || *room < self.bytes_max).unwrap_or(self.bytes_max)
+    }
+
+    /// Whether the room in the database sets [`Self::effective_max`], and not `maxmemory`.
+    pub fn is_set_by_database(self) -> bool {
+        self.effective_max() != self.bytes_max
+    }
+
+    /// Whether it is the room in the database, and not `maxmemory`, for which writes [are refused](Verdict::Refuse).
+    pub fn is_refused_by_database(self) -> bool {
+        self.refusing_max() != self.bytes_max
+    }
+
+    pub fn evicts(self) -> bool {
+        self.policy.order().is_some()
+    }
+
+    /// Whether the frontend has to follow the data's size. A database that is merely full needs no counts here, since its
+    /// worker reports that.
+    pub fn is_enforced(self) -> bool {
+        self.bytes_max > 0 || self.evicts() && self.database.is_some()
+    }
+
     pub fn slack(self) -> i64 {
-        SLACK_BYTES_MIN.max(self.bytes_max / SLACK_SHARE)
+        SLACK_BYTES_MIN.max(self.effective_max() / SLACK_SHARE)
     }
 
     fn ceiling(self) -> i64 {
-        self.bytes_max.saturating_add(self.slack())
+        self.effective_max().saturating_add(self.slack())
     }
 }
 
@@ -138,6 +182,7 @@ pub fn size_of_key(key: &Key, content: &Content) -> i64 {
 }
 
 impl SizeLimit {
+    /// Whether a limit [is enforced](Settings::is_enforced), so that the size of the data is estimated.
     pub fn is_set(&self) -> bool {
         self.bytes_max.load(Relaxed) > 0
     }
@@ -150,6 +195,27 @@ impl SizeLimit {
     /// is kept then.
     pub fn size(&self) -> Option<i64> {
         self.is_set().then(|| (self.limited_size() + self.excused.load(Relaxed)).max(0))
+    }
+
+    pub fn samples(&self) -> u32 {
+        self.samples.load(Relaxed)
+    }
+
+    pub fn set_samples(&self, samples: u32) {
+        self.samples.store(samples, Relaxed);
+    }
+
+    pub fn evicted_keys(&self) -> u64 {
+        self.evicted_keys.load(Relaxed)
+    }
+
+    pub fn count_eviction(&self) {
+        self.evicted_keys.fetch_add(1, Relaxed);
+    }
+
+    /// Resets the number of evicted keys, and returns it.
+    pub fn take_evicted_keys(&self) -> u64 {
+        self.evicted_keys.swap(0, Relaxed)
     }
 
     pub fn own_size(&self) -> i64 {
@@ -211,12 +277,26 @@ impl SizeLimit {
             (*counted, *is_exhausted) = (None, false);
             change(settings);
             settings.version += 1;
-            self.bytes_max.store(settings.bytes_max, Relaxed);
+            self.bytes_max.store(settings.enforced_max(), Relaxed);
             self.ceiling.store(i64::MAX, Relaxed);
             self.is_stuck.store(false, Relaxed);
             changed = *settings;
         });
         changed
+    }
+
+    /// Replaces the room in the database, which must have been [set](Self::change) before. The room changes often while
+    /// the database fills. So counts and evictions that are under way go on, and the next round has the new figures.
+    pub fn move_room(&self, room: DatabaseRoom) {
+        self.state.send_modify(|State { settings, .. }| {
+            settings.database = Some(room);
+            self.bytes_max.store(settings.enforced_max(), Relaxed);
+        });
+    }
+
+    /// Whether a count or an eviction that began under these settings is still valid.
+    pub fn is_current(&self, settings: Settings) -> bool {
+        self.settings().version == settings.version
     }
 
     /// Invalidates the last count of the data's size. Call it when any number of keys may be gone, as after a
@@ -233,13 +313,13 @@ impl SizeLimit {
 
     /// Waits until there is a limit.
     pub async fn until_set(&self) {
-        _ = self.state.subscribe().wait_for(|state| state.settings.bytes_max > 0).await;
+        _ = self.state.subscribe().wait_for(|state| state.settings.is_enforced()).await;
     }
 
     /// Waits until the present limit has been met, or writes are refused for it.
     pub async fn until_enforced(&self) {
         let version = self.settings().version;
-        let is_done = |state: &State| state.enforced >= version || state.settings.bytes_max == 0;
+        let is_done = |state: &State| state.enforced >= version || !state.settings.is_enforced();
         _ = self.state.subscribe().wait_for(is_done).await;
     }
 
@@ -311,7 +391,7 @@ impl SizeLimit {
 
     fn if_current(&self, settings: Settings, update: impl FnOnce(&mut State)) {
         self.state.send_modify(|state| {
-            if state.settings == settings {
+            if state.settings.version == settings.version {
                 update(state);
             }
         });
@@ -345,6 +425,60 @@ mod tests {
         assert_eq!(limit.verdict(), Verdict::Refuse);
         assert_eq!(after(&limit, -MIB), Verdict::Proceed, "a deletion helps at once");
         assert_eq!(after(&limit, 1), Verdict::Refuse);
+    }
+
+    #[test]
+    fn the_lower_of_maxmemory_and_the_room_in_the_database_is_in_effect() {
+        for (bytes_max, policy, has_database, effective, is_enforced) in [
+            (0, "allkeys-lru", false, 0, false),
+            (900, "allkeys-lru", false, 900, true),
+            (0, "noeviction", true, 800, false),
+            (900, "noeviction", true, 800, true),
+            (0, "allkeys-lru", true, 600, true),
+            (700, "allkeys-lru", true, 600, true),
+            (500, "allkeys-lru", true, 500, true),
+        ] {
+            let database = has_database.then_some(DatabaseRoom { bytes_max: 800, cache_bytes_max: 600 });
+            let settings = Settings { bytes_max, policy: policy.parse().unwrap(), database, version: 0 };
+            assert_eq!(
+                (settings.effective_max(), settings.is_enforced()),
+                (effective, is_enforced),
+                "{settings:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_store_with_nothing_to_evict_may_use_all_the_room_in_the_database() {
+        let limit = SizeLimit::default();
+        let settings = limit.change(|settings| {
+            settings.policy = "volatile-lru".parse().unwrap();
+            settings.database = Some(DatabaseRoom { bytes_max: 16 * MIB, cache_bytes_max: 12 * MIB });
+        });
+        limit.begin_count(settings)(12 * MIB);
+        assert_eq!(after(&limit, MIB), Verdict::Wait);
+        limit.conclude(settings, EvictionResult::Stuck);
+        assert_eq!(after(&limit, 3 * MIB), Verdict::Proceed);
+        assert_eq!(after(&limit, 1), Verdict::Refuse);
+    }
+
+    #[test]
+    fn a_change_of_the_room_neither_releases_the_writers_nor_voids_an_eviction() {
+        let (limit, room) = (SizeLimit::default(), |mib| DatabaseRoom {
+            bytes_max: 2 * mib * MIB,
+            cache_bytes_max: mib * MIB,
+        });
+        let settings = limit.change(|settings| {
+            settings.policy = "allkeys-lru".parse().unwrap();
+            settings.database = Some(room(32));
+        });
+        limit.begin_count(settings)(40 * MIB);
+        limit.move_room(room(31));
+        assert_eq!((limit.verdict(), limit.settings().effective_max()), (Verdict::Wait, 31 * MIB));
+        assert!(limit.is_current(settings));
+        limit.freed(settings, 2 * MIB);
+        assert_eq!(after(&limit, -2 * MIB), Verdict::Proceed);
+        assert_eq!(after(&limit, MIB), Verdict::Wait);
     }
 
     #[test]

@@ -97,7 +97,7 @@ impl UsageTable {
         let order = settings.policy.order();
         self.counts_frequency.store(order == Some(EvictionOrder::LeastFrequentlyUsed), Ordering::Relaxed);
         // Writes are reported only while there is a limit.
-        let is_by_writes = order == Some(EvictionOrder::LeastRecentlyModified) && settings.bytes_max > 0;
+        let is_by_writes = order == Some(EvictionOrder::LeastRecentlyModified) && settings.is_enforced();
         self.ignores_reads.store(is_by_writes, Ordering::Relaxed);
     }
 

@@ -207,7 +207,7 @@ impl Turns {
             if self.booked < cost {
                 self.booked = (cost * (1 + behind)).min(TURN_COST).max(cost);
                 let idle = self.booked_at.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
-                let wait = admission.pacer.lock().book(self.booked, idle, now);
+                let wait = admission.book(self.booked, idle, now);
                 self.booked_at = Some(now + wait);
                 self.pause = (!wait.is_zero()).then(|| Box::pin(sleep(wait)));
             }
@@ -284,6 +284,8 @@ impl Turns {
 #[cfg(test)]
 mod tests {
     use std::task::Waker;
+
+    use tercet_hub::backpressure::Backlog;
 
     use super::*;
 
@@ -378,7 +380,7 @@ mod tests {
     #[tokio::test]
     async fn under_debt_only_small_writes_of_a_multiplexed_client_need_no_turn() {
         let (admission, mut cx) = (Admission::new(&Default::default()), Context::from_waker(Waker::noop()));
-        admission.set_debt(1.0);
+        admission.report_backlogs([Backlog::Checkpoints { debt: 1.0 }]);
         for (bytes, takes_turn) in [(100, false), (15_000, true)] {
             let (mut client, mut now) = (Turns::default(), Instant::now());
             trickle(&mut client, &mut now);
@@ -391,7 +393,7 @@ mod tests {
     #[tokio::test]
     async fn a_pause_holds_up_even_single_writes_and_no_read() {
         let (admission, mut cx) = (Admission::new(&Default::default()), Context::from_waker(Waker::noop()));
-        admission.set_write_pause(Some((Duration::from_secs(1), "a backlog")));
+        admission.report_backlogs([Backlog::Expiry { pause: Duration::from_secs(1) }]);
         let (mut clients, now) = ([(); 3].map(|()| Turns::default()), Instant::now());
         let demand = |writes| Demand { writes, bytes: 1_000, ahead: 0, behind: 0, in_flight: 0 };
         let mut is_admitted = |client: usize, writes| {
@@ -417,7 +419,7 @@ mod tests {
         const TIMEOUT: Duration = Duration::from_secs(30);
         let (admission, mut cx) = (Admission::new(&Default::default()), Context::from_waker(Waker::noop()));
         let (mut client, start) = (Turns::default(), Instant::now());
-        admission.set_debt(1.0);
+        admission.report_backlogs([Backlog::Checkpoints { debt: 1.0 }]);
         let demand = Demand { writes: true, bytes: 100, ahead: 0, behind: 1_000, in_flight: 0 };
         assert!(client.poll_admit(&mut cx, &admission, demand, start).is_pending());
         let mut check = |after| client.check_wait(&admission, true, TIMEOUT, start + after);

@@ -33,6 +33,7 @@ use metrics::{Gauge, Histogram};
 use parking_lot::{Mutex, MutexGuard};
 use tercet_coordinator::Busy;
 use tercet_coordinator::status::{Pressure, Resource};
+use tercet_hub::backpressure::{Backlog, Backpressure, Hold};
 use tercet_monitoring::metrics as m;
 use tercet_scheduler::{Job, Scheduler};
 use tokio::sync::oneshot;
@@ -62,8 +63,9 @@ const BUSY_SHARE: f64 = 0.9;
 pub struct Admission {
     reads: Arc<Gate>,
     writes: Arc<Gate>,
-    pacer: Mutex<Pacer>,
-    /// Whether the pacer has a pause. Writers read this copy without a lock.
+    /// The backlogs decide the writers' pause, and the pacer spreads it over them.
+    pacing: Mutex<(Backpressure, Pacer)>,
+    /// Whether there is a pause. Writers read this copy without a lock.
     is_pacing: AtomicBool,
 }
 
@@ -72,37 +74,44 @@ impl Admission {
         Self {
             reads: Gate::new("reads", scheduler.clone()),
             writes: Gate::new("writes", scheduler.clone()),
-            pacer: Mutex::default(),
+            pacing: Mutex::default(),
             is_pacing: false.into(),
         }
     }
 
-    /// Spaces all writes out while background work is behind. `pause` is the time to wait for each kibibyte
-    /// written, with the cause to report, and `None` ends the spacing.
-    pub fn set_write_pause(&self, pause: Option<(Duration, &'static str)>) {
-        self.pacer.lock().pause = pause;
-        self.is_pacing.store(pause.is_some(), Ordering::Relaxed);
+    /// Takes the present backlogs of all background work, and holds writers back accordingly until the next call.
+    pub fn report_backlogs(&self, backlogs: impl IntoIterator<Item = Backlog>) {
+        // Gathering them takes the shards' locks, for which no writer must wait here.
+        let backlogs = Vec::from_iter(backlogs);
+        let (pressure, _) = &mut *self.pacing.lock();
+        pressure.report(backlogs);
+        self.is_pacing.store(pressure.pause().is_some(), Ordering::Relaxed);
+        self.writes.state.lock().queue.debt = pressure.debt();
     }
 
-    /// Notes that a writer waits outside admission for background work, such as eviction, so that a lasting slowdown
-    /// is reported with this cause.
-    pub fn note_wait(&self, cause: &'static str) {
-        self.pacer.lock().note_wait(cause, std::time::Instant::now());
+    /// Notes that background work holds a writer. Returns the cause to report if the writer waits in vain.
+    pub fn hold(&self, hold: Hold) -> Busy {
+        self.pacing.lock().0.hold(hold, std::time::Instant::now())
     }
 
     /// The reason why background work has been slowing writers down for some time, if it has.
     pub fn slowdown(&self) -> Option<&'static str> {
-        self.pacer.lock().lasting_cause(std::time::Instant::now())
-    }
-
-    /// Slows writers down while checkpoints are behind. `debt` is from 0 to 1.
-    pub fn set_debt(&self, debt: f64) {
-        self.writes.state.lock().queue.debt = debt;
+        self.pacing.lock().0.lasting_cause(std::time::Instant::now())
     }
 
     /// The cause to report for a command that has got no turn in time.
     pub fn cause_of_wait(&self, writes: bool) -> Busy {
-        if writes && self.has_debt() { Busy::Checkpoint } else { Busy::Operations }
+        if writes { self.pacing.lock().0.cause_of_queue() } else { Busy::Operations }
+    }
+
+    /// Books the time for writes with the pacer, and returns how long they have to wait. See [`Pacer::book`].
+    fn book(&self, cost: usize, idle: Duration, now: std::time::Instant) -> Duration {
+        let (pressure, pacer) = &mut *self.pacing.lock();
+        let wait = pressure.pause().map_or_default(|pause| pacer.book(pause, cost, idle, now));
+        if !wait.is_zero() {
+            pressure.note_pause(now);
+        }
+        wait
     }
 
     #[inline]

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use tercet_commands::Reply;
 use tercet_hub::ledger::{Holding, Kind, Ledger};
+use tercet_os::net::STALLED_SOCKET_BYTES;
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::socket::Transport;
@@ -74,7 +75,7 @@ pub struct Output {
     /// Whether over half of the frontend's memory was in use at the last call of [`Self::fit_to`].
     is_tight: bool,
     /// As much memory again as the output had at the last [check](Self::check_memory), if it was stalled then and has not
-    /// been empty since. It stands for the replies that are in flight behind the output.
+    /// been empty since. It stands for the replies that are in flight behind the output. The kernel's buffer is added.
     behind: Option<Holding>,
     /// Whether the stream still buffers bytes that it has accepted, as TLS does.
     is_flushing: bool,
@@ -132,7 +133,8 @@ impl Output {
     /// Fails if the client has to be disconnected, because its output waits and the frontend is out of memory. Only
     /// that frees its buffers and the replies behind them, whose size is unknown. Call it after [`Self::poll_write`].
     pub fn check_memory(&mut self, ledger: &Ledger, cx: &mut Context<'_>) -> io::Result<()> {
-        self.behind = self.is_stalled.then(|| ledger.count(Kind::Unsent, self.buf.len()));
+        self.behind =
+            self.is_stalled.then(|| ledger.count(Kind::Unsent, self.buf.len() + STALLED_SOCKET_BYTES));
         if !self.is_stalled {
             self.memory_check = None;
             return Ok(());
@@ -213,7 +215,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn output_counts_in_the_ledger_for_as_long_as_it_waits() {
+    async fn output_and_the_kernels_buffer_count_in_the_ledger_for_as_long_as_they_wait() {
         let (ledger, (server, mut client)) = (Ledger::default(), duplex(100));
         let (mut server, mut output) = (Socket::new(server, Budget::new(0)), Output::default());
         let cx = &mut Context::from_waker(std::task::Waker::noop());
@@ -223,7 +225,7 @@ mod tests {
             if waiting > 0 {
                 output.check_memory(&ledger, cx).unwrap();
             }
-            assert_eq!(ledger.used(), waiting);
+            assert_eq!(ledger.used(), if waiting > 0 { waiting + STALLED_SOCKET_BYTES } else { 0 });
             client.read_exact(&mut [0; 100]).await.unwrap();
         }
     }

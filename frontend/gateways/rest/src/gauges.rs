@@ -32,8 +32,8 @@ pub(super) fn collect(app: &App) {
     m::REPLICATION_LAG.gauge(&["followers"]).set(slowest_ms as f64 / 1000.0);
     m::REPLICATION_LAG.gauge(&["cluster"]).set(own_lag_seconds(replication.source.as_ref()));
     m::TRACKED_KEYS.gauge(&[]).set(hub.tracking().totals().keys as f64);
-    m::DATASET_BYTES.gauge(&[]).set(hub.size_limit().size().unwrap_or(0) as f64);
-    m::MAXMEMORY_BYTES.gauge(&[]).set(hub.size_limit().settings().bytes_max as f64);
+    m::DATASET_BYTES.gauge(&[]).set(hub.limited_bytes().unwrap_or(0) as f64);
+    m::MAXMEMORY_BYTES.gauge(&[]).set(hub.size_limit().settings().effective_max() as f64);
     m::BLOCKED_CLIENTS.gauge(&[]).set(app.coordinator.waiters().len() as f64);
     m::CHANGE_FEEDS.gauge(&[]).set((FEEDS_MAX - app.feeds.available_permits()) as f64);
 }

@@ -1,12 +1,12 @@
 //! Decides which commands are refused or held up because data may not grow: at `maxmemory`, with full disks, or
 //! while search indexes are full or behind.
 
-use std::sync::atomic::Ordering;
-
 use bytes::Bytes;
 use tercet_commands::{CommandError, Flag};
 use tercet_common::{Database, Key};
+use tercet_hub::backpressure::Hold;
 use tercet_maxmemory::size_limit::Verdict;
+use tercet_monitoring::limit::HeldWrites;
 use tercet_scripts::Flags;
 use tercet_table::{Entry, keys_of};
 
@@ -23,7 +23,7 @@ const DATABASE_FULL: CommandError = CommandError::fixed_fatal(
 );
 const DATABASE_AT_LIMIT: CommandError = CommandError::fixed_fatal(
     "OOM no write is allowed while dead rows fill 'database-bytes-max'; a long transaction in the database keeps \
-     them, or a vacuum is under way; see 'tercet status'",
+     them; see 'tercet status'",
 );
 
 /// The refusal of commands for which there is no room.
@@ -40,15 +40,43 @@ impl Refusal {
     }
 }
 
+/// A lack of room on the workers, for which commands are refused.
+#[derive(Clone, Copy)]
+pub(super) enum Shortage {
+    Disks,
+    /// The database of `tercet serve` has no room for more data.
+    DatabaseFull,
+    /// That database has no room for deletions either.
+    DatabaseAtLimit,
+}
+
+/// Returns the lack of room for which commands are refused at present, apart from `maxmemory`.
+pub(super) fn shortage(gateway: &Gateway) -> Option<Shortage> {
+    let (limit, disks) = (gateway.hub().size_limit(), gateway.hub().disks().shortage());
+    let is_estimate_full = limit.verdict() == Verdict::Refuse && limit.settings().is_refused_by_database();
+    let Some(disks) = disks else { return is_estimate_full.then_some(Shortage::DatabaseFull) };
+    let Some(report) = disks.limit else {
+        return Some(if gateway.config.has_one_database { Shortage::DatabaseFull } else { Shortage::Disks });
+    };
+    // A full store that evicts makes room by itself, for as long as it finds keys to evict.
+    let makes_room = || limit.settings().evicts() && !limit.is_stuck() && !gateway.coordinator.is_read_only();
+    match report.refused() {
+        HeldWrites::All => Some(Shortage::DatabaseAtLimit),
+        HeldWrites::Growing => Some(Shortage::DatabaseFull),
+        HeldWrites::None => {
+            (is_estimate_full || report.is_full() && !makes_room()).then_some(Shortage::DatabaseFull)
+        }
+    }
+}
+
 /// Returns the refusal that applies at present, if there is no room for more data.
 pub(super) fn refusal(gateway: &Gateway) -> Option<Refusal> {
-    let limit = gateway.hub().size_limit();
-    let (error, is_total) = match limit.are_disks_short.load(Ordering::Relaxed) {
-        true if limit.is_database_at_limit.load(Ordering::Relaxed) => (DATABASE_AT_LIMIT, true),
-        true if gateway.config.has_one_database => (DATABASE_FULL, false),
-        true => (DISKS_SHORT, false),
-        false if limit.verdict() == Verdict::Refuse => (OOM, false),
-        false => return None,
+    let (error, is_total) = match shortage(gateway) {
+        Some(Shortage::DatabaseAtLimit) => (DATABASE_AT_LIMIT, true),
+        Some(Shortage::DatabaseFull) => (DATABASE_FULL, false),
+        Some(Shortage::Disks) => (DISKS_SHORT, false),
+        None if gateway.hub().size_limit().verdict() == Verdict::Refuse => (OOM, false),
+        None => return None,
     };
     Some(Refusal { error, is_total })
 }
@@ -79,33 +107,38 @@ pub(super) fn check_indexes(gateway: &Gateway, entry: &Entry, words: &[Bytes]) -
 }
 
 impl Session {
-    /// Whether a command has to wait for the indexes to catch up. Fails if they have no room for it. `in_flight` is
+    /// Returns a hold if a command has to wait for the indexes to catch up. Fails if they have no room for it. `in_flight` is
     /// the size of the client's unanswered commands, which the indexes may not have heard of yet.
-    pub(super) fn waits_for_indexes(
+    pub(super) fn hold_for_indexes(
         &mut self,
         gateway: &Gateway,
         entry: &Entry,
         words: &[Bytes],
         in_flight: usize,
-    ) -> Result<bool, CommandError> {
+    ) -> Result<Option<Hold>, CommandError> {
         if self.database() != Database::ZERO {
-            return Ok(false);
+            return Ok(None);
         }
         let checked = commands_of(self, entry, words)
             .try_for_each(|(entry, words)| check_indexes(gateway, entry, words));
         checked.map_err(|error| self.refuse(entry, error))?;
-        Ok(gateway.indexes.are_behind(in_flight)
+        let waits = gateway.indexes.are_behind(in_flight)
             && !self.queues(entry)
-            && commands_of(self, entry, words).any(|(entry, words)| writes_indexed(gateway, entry, words)))
+            && commands_of(self, entry, words).any(|(entry, words)| writes_indexed(gateway, entry, words));
+        Ok(waits.then_some(Hold::Indexing))
     }
 
-    /// Whether a command has to wait for eviction. Fails if there is no room for it.
-    pub(super) fn waits_for_eviction(
+    /// Returns a hold if a command has to wait for eviction or for a vacuum. Fails if there is no room for it.
+    pub(super) fn hold_for_room(
         &mut self,
         gateway: &Gateway,
         entry: &Entry,
         words: &[Bytes],
-    ) -> Result<bool, CommandError> {
+    ) -> Result<Option<Hold>, CommandError> {
+        let (verdict, disks) = (gateway.hub().size_limit().verdict(), gateway.hub().disks().shortage());
+        if verdict == Verdict::Proceed && disks.is_none() {
+            return Ok(None);
+        }
         let any = |is_one: &dyn Fn(&Entry, &[Bytes]) -> bool| {
             let mut queued = self.queued_commands(entry).iter();
             is_one(entry, words) || queued.any(|queued| is_one(queued.entry, &queued.words))
@@ -113,15 +146,22 @@ impl Session {
         let may_grow = |entry: &Entry, _: &[Bytes]| {
             entry.has(Flag::DenyOom) || entry.may_write() && !entry.has(Flag::Write)
         };
-        if let Some(refusal) = refusal(gateway) {
+        let refusal = refusal(gateway);
+        if let Some(refusal) = &refusal {
             let is_refused = |entry: &Entry, words: &[Bytes]| {
                 refusal.covers(entry)
                     || gateway.scripting.declared_flags(entry, words).is_some_and(refuses_code)
             };
             if any(&is_refused) {
-                return Err(self.refuse(entry, refusal.error));
+                return Err(self.refuse(entry, refusal.error.clone()));
             }
         }
-        Ok(gateway.hub().size_limit().verdict() == Verdict::Wait && !self.queues(entry) && any(&may_grow))
+        Ok(match disks.and_then(|disks| disks.limit).map_or_default(|report| report.waiting()) {
+            _ if self.queues(entry) => None,
+            HeldWrites::All if any(&|entry, _| entry.may_write()) => Some(Hold::Vacuum),
+            // During a refusal, only scripts get this far, and those that begin by adding data fail.
+            HeldWrites::Growing if refusal.is_none() && any(&may_grow) => Some(Hold::Vacuum),
+            _ => (verdict == Verdict::Wait && any(&may_grow)).then_some(Hold::Eviction),
+        })
     }
 }

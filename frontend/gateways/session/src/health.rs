@@ -1,6 +1,5 @@
 //! The facts that a gateway adds to the [model of health](tercet_coordinator::health).
 
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use tercet_coordinator::health::{self, CLUSTER, Condition};
@@ -9,29 +8,30 @@ use tercet_maxmemory::size_limit::Verdict;
 use tercet_monitoring::symptom::{Name, Symptom};
 
 use crate::gateway::Gateway;
+use crate::growth::{self, Shortage};
 
 impl Gateway {
     /// Returns the symptoms that this gateway sees itself: failing replies, refused or slowed writes, and failing
     /// background work.
     pub fn own_symptoms(&self) -> Vec<Symptom> {
         let (mut all, limit) = (self.stats.replies.symptoms(), self.hub().size_limit());
-        if limit.verdict() == Verdict::Refuse {
+        if limit.verdict() == Verdict::Refuse && !limit.settings().is_refused_by_database() {
             let cause = "the data has reached maxmemory, and commands that add to it get OOM";
             all.push(Symptom::new(Name::MaxmemoryReached, cause).of(CLUSTER));
         }
-        if limit.are_disks_short.load(Ordering::Relaxed) {
-            let cause = match self.replication.site.status() {
-                Some(_) => {
+        if let Some(shortage) = growth::shortage(self) {
+            let cause = match shortage {
+                _ if self.replication.site.status().is_some() => {
                     "too many disks of this second site are nearly full, so it falls behind; its data can be deleted \
                      only at the source, and its importer says how much"
                 }
-                None if limit.is_database_at_limit.load(Ordering::Relaxed) => {
+                Shortage::DatabaseAtLimit => {
                     "dead rows fill `database-bytes-max`, and all writes get OOM until a vacuum has removed them"
                 }
-                None if self.config.has_one_database => {
+                Shortage::DatabaseFull => {
                     "the tables are near `database-bytes-max`, and commands that add data get OOM"
                 }
-                None => "too many disks are nearly full, and commands that add data get OOM",
+                Shortage::Disks => "too many disks are nearly full, and commands that add data get OOM",
             };
             all.push(Symptom::new(Name::GrowthRefused, cause).of(CLUSTER));
         }

@@ -28,6 +28,7 @@ use tercet_config::Config;
 use tercet_coordinator::Coordinator;
 use tercet_coordinator::databases::numbering::CurrentNumbering;
 use tercet_hub::Hub;
+use tercet_hub::backpressure::Backlog;
 use tercet_membership::MembershipHandle;
 use tercet_monitoring::symptom::{Name, Symptom};
 use tercet_proto::v1::DatabaseCount;
@@ -221,9 +222,11 @@ impl Cluster {
         self.workers.ring().is_some_and(|ring| ring.needs_stalled_workers(self.partitions, silence))
     }
 
-    /// Returns how far checkpoints are behind, from 0 to 1. Bulk writers should have stopped at 1.
-    pub fn checkpoint_debt(&self) -> f64 {
-        self.transactor.debt()
+    /// Returns how far each kind of background work is behind the writers of this shard.
+    pub fn backlogs(&self) -> [Backlog; 4] {
+        let [expiry, collection] = self.healing.deletions.backlogs();
+        let pause = self.context.hub.disks().state().limit.map_or_default(|limit| limit.pause);
+        [Backlog::Checkpoints { debt: self.transactor.debt() }, expiry, collection, Backlog::Vacuum { pause }]
     }
 
     /// Returns whether the next transaction can be expected to become durable.

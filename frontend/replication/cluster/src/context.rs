@@ -1,13 +1,13 @@
 //! The facts and services that every part of a shard's engine may use.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use tercet_common::{Incarnation, Key, UnixMillis};
 use tercet_config::Config;
 use tercet_coordinator::databases::numbering::{CurrentNumbering, NO_EXPIRY};
 use tercet_hub::Hub;
+use tercet_monitoring::limit::HeldWrites;
 use tercet_ring::Partitions;
 use tercet_scheduler::{Backlog, Job};
 
@@ -44,7 +44,12 @@ impl Context {
 
     /// Whether full disks have stopped writes, so that writers wait for the room of deleted values.
     pub(crate) fn are_disks_short(&self) -> bool {
-        self.hub.size_limit().are_disks_short.load(Ordering::Relaxed)
+        self.hub.disks().are_short()
+    }
+
+    /// Whether the database of `tercet serve` holds writes until its garbage is gone.
+    pub(crate) fn holds_writes(&self) -> bool {
+        self.hub.disks().state().limit.is_some_and(|limit| limit.held != HeldWrites::None)
     }
 
     /// Tells the search indexes and the followers that an in-doubt write of this stored key may take effect.

@@ -79,9 +79,4 @@ impl Healing {
         let copies = self.own_copies.lock();
         shard.iter().all(|id| copies.cover(id, &before.group(id), &after.group(id)))
     }
-
-    /// The pause that writers have to make for each kibibyte, and its cause. `None` while background work keeps up.
-    pub fn write_pause(&self) -> Option<(Duration, &'static str)> {
-        self.deletions.write_pause()
-    }
 }

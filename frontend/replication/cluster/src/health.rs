@@ -4,12 +4,11 @@
 //! A worker whose database fails or is slow has its link marked as unhealthy. Commands that add
 //! data are refused once some partition has no quorum of replicas with disk space to spare.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tercet_common::{PartitionId, WorkerIx};
+use tercet_hub::disks::{DiskState, ShortDisk};
 use tercet_links::link::Events;
-use tercet_maxmemory::size_limit::ShortDisk;
 use tercet_membership::beat::Report;
 use tercet_membership::{MembersView, MembershipHandle};
 
@@ -75,27 +74,28 @@ pub(super) fn judge_databases(
         Some(ShortDisk { free_bytes: disk_free_bytes, reserve_bytes: disk_reserve_bytes })
     });
     let percent_left = |disk: &ShortDisk| disk.free_bytes.saturating_mul(100).checked_div(disk.reserve_bytes);
-    *context.hub.size_limit().tightest_disk.lock() = disks.min_by_key(percent_left).unwrap_or_default();
-    context.hub.size_limit().are_disks_short.store(are_short, Ordering::Relaxed);
-    let is_at_limit = peers.iter().any(|peer| report(peer.ix).is_some_and(|report| report.is_at_limit));
-    context.hub.size_limit().is_database_at_limit.store(is_at_limit, Ordering::Relaxed);
+    context.hub.set_disks(DiskState {
+        is_short: are_short,
+        tightest: disks.min_by_key(percent_left).unwrap_or_default(),
+        limit: peers.iter().find_map(|peer| report(peer.ix)?.limit),
+    });
 }
 
-/// Calls `refresh` as soon as another worker reports that its disk is short of
-/// space or at its limit, because a second of writes may use much of its reserve. Runs for as long as it is
-/// polled.
+/// Calls `refresh` as soon as another worker reports that its disk is short of space, or the state of its limit changes,
+/// because a second of writes may use much of its reserve. Runs for as long as it is polled.
 pub(super) async fn follow_disks(membership: &MembershipHandle, refresh: impl Fn()) {
-    let short = |view: &MembersView| {
-        view.workers
-            .iter()
-            .flat_map(|worker| &worker.seen)
-            .map(|seen| usize::from(seen.report.is_short_of_disk) + usize::from(seen.report.is_at_limit))
-            .sum::<usize>()
+    let summary = |view: &MembersView| {
+        let reports = || view.workers.iter().flat_map(|worker| &worker.seen).map(|seen| &seen.report);
+        (
+            reports().filter(|report| report.is_short_of_disk).count(),
+            reports().find_map(|report| report.limit),
+        )
     };
-    let (mut views, mut known) = (membership.subscribe(), 0);
+    let (mut views, mut known) = (membership.subscribe(), (0, None));
     while views.changed().await.is_ok() {
-        let count = short(&views.borrow_and_update());
-        if std::mem::replace(&mut known, count) < count {
+        let (short, limit) = summary(&views.borrow_and_update());
+        let (short_before, limit_before) = std::mem::replace(&mut known, (short, limit));
+        if short > short_before || limit != limit_before {
             refresh();
         }
     }

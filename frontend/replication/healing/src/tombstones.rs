@@ -109,6 +109,18 @@ impl Tombstones {
         due
     }
 
+    /// Like [`Self::due`], for when writers wait for room. No tombstone is then left to fill a batch.
+    pub fn all_due(&mut self) -> Vec<PartitionId> {
+        let mut due = Vec::new();
+        for (id, waiting) in PartitionId::all().zip(&mut self.partitions) {
+            if !waiting.is_due && waiting.len() > 0 {
+                waiting.is_due = true;
+                due.push(id);
+            }
+        }
+        due
+    }
+
     /// The number of tombstones whose collection is due and has not begun, in the partitions where it `can_run`.
     pub fn overdue(&self, can_run: impl Fn(PartitionId) -> bool) -> usize {
         let due =
@@ -215,5 +227,14 @@ mod tests {
         tombstones.add(row);
         assert_eq!((tombstones.take(row.partition), tombstones.names), (Selection::All, NAMES_MAX));
         assert_eq!(tombstones.take(row.partition), Selection::Named(Vec::new()));
+    }
+
+    #[test]
+    fn for_lack_of_room_even_a_single_tombstone_is_due_once() {
+        let mut tombstones = Tombstones::new(Partitions::ALL);
+        tombstones.add(row_id(7, 0));
+        assert_eq!(tombstones.due(), []);
+        assert_eq!(tombstones.all_due(), [row_id(7, 0).partition]);
+        assert_eq!(tombstones.all_due(), []);
     }
 }

@@ -12,8 +12,9 @@ use tercet_common::release::{self, TooOld};
 use tercet_common::worker_id::InvalidWorkerId;
 use tercet_common::{Epoch, PARTITIONS, PartitionId, WorkerId};
 use tercet_monitoring::jobs::JobStatus;
+use tercet_monitoring::limit::LimitReport;
 use tercet_monitoring::symptom::Symptom;
-use tercet_proto::{jobs, symptom, v1};
+use tercet_proto::{jobs, limit, symptom, v1};
 use tercet_ring::RingConfig;
 use tercet_ring::ring::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, VIRTUAL_NODES_MAX};
 use tercet_ring::ring_change::Space;
@@ -75,8 +76,8 @@ pub struct Report {
     /// Whether the worker's real writes or reads fail or hang, regardless of the result of its test commit.
     pub work_fails: bool,
     pub is_short_of_disk: bool,
-    /// Whether the only database is so near its limit that clients must not write at all.
-    pub is_at_limit: bool,
+    /// The state of `database-bytes-max`. Only the worker of `tercet serve` has one.
+    pub limit: Option<LimitReport>,
     /// The disk space that the worker has for copies of partitions, and the size of its data. `None` if the worker
     /// cannot see its disk.
     pub space: Option<Space>,
@@ -200,7 +201,7 @@ impl Beat {
                 read_only: health.read_only,
                 work_fails: health.work_fails,
                 is_short_of_disk: health.is_short_of_disk,
-                is_at_limit: health.is_at_limit,
+                limit: health.limit.map(limit::from_wire),
                 space: health.space.map(|space| Space {
                     room_bytes: space.room_bytes,
                     stored_bytes: space.stored_bytes,

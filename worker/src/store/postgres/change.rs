@@ -142,6 +142,7 @@ async fn run(
 ) -> Result<CommitOutcome, StoreError> {
     debug_assert!(change.is_sorted(), "rows and evictions must be sorted by hash, each once");
     let statements = Statements::new(change, relog)?;
+    let _no_packing = session.monitor.row_addresses.read().await;
     mend(session, change).await?;
     if change.evict.is_empty() {
         if new_keys::are_absent(session, change.partition, &statements.all.hash).await {

@@ -21,7 +21,7 @@ use super::super::size::size;
 use super::super::{KeyCount, KeyCounts, StoreError};
 use super::Session;
 use super::columns::{HashColumn, database_at, partition_id, smallint, unsigned};
-use super::connect::within;
+use super::connect::{first_text, within};
 use super::pool::Readers;
 use super::purge::Purge;
 use super::read::{NOT_FLUSHED, query};
@@ -298,20 +298,30 @@ pub(super) async fn by_partition(readers: &Readers) -> Result<Vec<(u64, u64)>, S
     Ok(all)
 }
 
-/// Whether the partition with the most keys lacks most of the rows that its counters say.
+/// Returns the query for the number and the size of the clients' keys in the table.
+pub(super) fn totals() -> String {
+    format!(
+        "WITH changes AS (TABLE tercet.key_count_change) \
+         SELECT greatest(sum(keys), 0)::bigint, greatest(sum(bytes), 0)::bigint \
+         FROM (TABLE tercet.key_count UNION ALL {DELTAS}) AS c"
+    )
+}
+
+/// Whether the table lacks most of the rows that its counters say. This may read half of the table.
+///
+/// Tombstones count as rows, because the counters miss the worker's own deletions while the triggers are disabled.
 pub(super) async fn lacks_rows(client: &Client, timeout: Duration) -> Result<bool, StoreError> {
     let sql = format!(
-        "WITH changes AS (TABLE tercet.key_count_change) SELECT FROM ( \
-           SELECT (counter / 2 % 1024)::smallint AS id, sum(keys) AS keys \
-           FROM (TABLE tercet.key_count UNION ALL {DELTAS}) AS c GROUP BY 1 ORDER BY 2 DESC LIMIT 1) AS p \
-         WHERE keys > 2 * (SELECT count(*) FROM tercet.entry WHERE partition = p.id AND kind > 0 AND database < 16384)"
+        "SET LOCAL statement_timeout = 0; SELECT keys FROM ({}) AS counted (keys, bytes) WHERE keys > 0 \
+           AND NOT EXISTS (SELECT FROM tercet.entry WHERE database < 16384 OFFSET (keys - 1) / 2)",
+        totals()
     );
-    Ok(!within(timeout, client.query(&sql, &[])).await?.is_empty())
+    Ok(first_text(client, &sql, timeout).await?.is_some())
 }
 
 /// Decides when the logged changes of the key counters are folded into them.
 ///
-/// Invariant: only [`fold`] and [`correct`] change `tercet.key_count`, one at a time.
+/// Invariant: only [`fold`], [`correct`] and [`pack`] change `tercet.key_count`, one at a time.
 #[derive(Default)]
 pub(super) struct KeyCounters {
     /// The number of rows that were applied since the last fold began.
@@ -344,6 +354,16 @@ pub(super) async fn fold(session: &Session) -> Result<(), StoreError> {
     let _repair = session.writers.repair_turn().await;
     let client = session.writers.get().await?;
     within(session.timeout, client.batch_execute(&FOLD)).await
+}
+
+/// Writes the counters to the beginning of their file, if that has over `free_bytes_min` of free space, as after a long
+/// transaction. Returns whether it did. The next vacuum can then shorten the file.
+pub(super) async fn pack(session: &Session, free_bytes_min: u64) -> Result<bool, StoreError> {
+    const PACK: &str = "WITH gone AS (DELETE FROM tercet.key_count \
+         WHERE (SELECT pg_relation_size('tercet.key_count') - 200 * count(*) FROM tercet.key_count) > $1::bigint \
+         RETURNING *) INSERT INTO tercet.key_count TABLE gone";
+    let _turn = session.counters.turn.lock().await;
+    Ok(session.writers.execute(PACK, &[&free_bytes_min.cast_signed()]).await? > 0)
 }
 
 /// Corrects a partition's key counters by counting its rows anew. The counters have no checksums, and damage to rows

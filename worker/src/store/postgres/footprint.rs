@@ -7,13 +7,13 @@ use tercet_common::PARTITIONS;
 use tokio_postgres::SimpleQueryMessage;
 
 use super::super::StoreError;
+use super::super::allowance::ROW_EXTRA_BYTES;
+use super::columns::size_at;
 use super::connect::within;
 use super::count;
 use super::pool::{Readers, Writers};
 use super::vacuum::BULK_TIMEOUT;
 
-/// The approximate bytes that a row and its index entries take beyond the size that `tercet.size_of` gives.
-const ROW_EXTRA_BYTES: u64 = 140;
 /// The number of bytes of the table that are read for the sample. The same blocks are drawn each time, so they stay
 /// cached.
 const SAMPLE_BYTES: f64 = 2.0 * 1024.0 * 1024.0;
@@ -62,13 +62,13 @@ pub(super) async fn measure(readers: &Readers) -> Result<Footprint, StoreError> 
     let counted = count::by_partition(readers).await?;
     let with_extra = |(rows, bytes): (u64, u64)| bytes.saturating_add(rows.saturating_mul(ROW_EXTRA_BYTES));
     let sizes = readers.query(FILES, &[]).await?;
-    let [table, files] = [0, 1].map(|column| sizes.first().map_or(0, |row| row.get::<_, i64>(column)));
+    let (table, files) = (size_at(sizes.first(), 0)?, size_at(sizes.first(), 1)?);
     let share = (SAMPLE_BYTES / table as f64).min(1.0);
     let sample = readers.query(UNCOUNTED, &[&(100.0 * share as f32)]).await?;
     let sampled =
         sample.first().map_or((0, 0), |row| (row.get::<_, i64>(0) as u64, row.get::<_, f64>(1) as u64));
     let uncounted = (with_extra(sampled) as f64 / share) as u64;
-    Ok(Footprint::new(&Vec::from_iter(counted.into_iter().map(with_extra)), uncounted, files as u64))
+    Ok(Footprint::new(&Vec::from_iter(counted.into_iter().map(with_extra)), uncounted, files))
 }
 
 /// The size of the keys together with what their deletion leaves behind for a while: tombstones, pages and pieces. So it

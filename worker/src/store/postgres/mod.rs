@@ -50,6 +50,7 @@ mod monitor;
 mod new_keys;
 mod notice;
 mod open;
+mod pack;
 mod peer_progress;
 mod pieces;
 mod polls;
@@ -69,6 +70,7 @@ mod set_aside;
 mod shortage;
 pub(super) mod sole;
 mod stranger;
+mod survey;
 #[cfg(test)]
 mod tests;
 mod triggers;
@@ -525,14 +527,17 @@ impl Session {
         rows: impl Iterator<Item = (RowAddress, &'a Row)>,
         rest: impl FnOnce(&mut Purge, &mut Memo),
     ) {
+        let mut written = 0;
         self.purger.update(|purge| {
             let mut memo = self.memo.lock();
             rest(purge, &mut memo);
             for (place, row) in rows {
                 purge.wrote(place.0, row);
                 memo.wrote(place, row);
+                written += limit::stored_bytes(row.weight());
             }
         });
+        self.monitor.wrote(written);
     }
 
     /// Returns a value that changes with every write.
@@ -555,7 +560,7 @@ impl Session {
         });
         let keys = self.rows.load(Ordering::Relaxed);
         let journal_seq = self.journal.state().durable_seq();
-        let limit = self.monitor.with_allowance(|allowance| allowance.as_disk());
+        let limit = self.monitor.read_allowance(|allowance| allowance.as_disk());
         limit.inspect(|limit| self.metrics.observe_disk(*limit));
         Usage {
             disk: limit.or(disk),
@@ -685,6 +690,7 @@ impl Store for PostgresStore {
     fn keep_piece(&self, at: PieceOf, piece: Piece) -> StoreFuture<'_, ()> {
         self.call(move |session| async move {
             limit::check(&session.monitor)?;
+            session.monitor.wrote(limit::stored_bytes(piece.data.len()));
             pieces::keep(session, at, piece).await
         })
     }
@@ -741,7 +747,7 @@ impl Store for PostgresStore {
         Usage {
             rebuilds: self.breakage.count.load(Ordering::Relaxed),
             is_short_of_disk: self.monitor.is_short(),
-            is_at_limit: self.monitor.with_allowance(|allowance| allowance.is_at_limit()) == Some(true),
+            limit: self.monitor.limit_report(),
             lacks_durability: self.monitor.lacks_durability(),
             ..usage
         }

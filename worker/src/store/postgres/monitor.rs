@@ -1,12 +1,14 @@
 //! Watches a running database for trouble that a test commit does not show, because administrators or other sessions
 //! cause it: unsafe settings, locks, old snapshots and lost writes.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use smart_default::SmartDefault;
+use tercet_monitoring::limit::LimitReport;
 use tercet_monitoring::symptom::{BackgroundWork, Name, Symptom};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, RwLock};
 
 use super::super::allowance::Allowance;
 use super::super::reserve::Reserve;
@@ -75,6 +77,10 @@ pub(super) struct Monitor {
     reserve: Mutex<Reserve>,
     /// What a guest has in place of a reserve. It is `None` without a limit on the schema's bytes.
     allowance: Mutex<Option<Allowance>>,
+    /// The bytes that have been written to the tables of keys and pieces, for the allowance.
+    written: AtomicU64,
+    /// Held shared by changes, which find their rows by `ctid`, and exclusively while rows are [moved](super::pack).
+    pub(super) row_addresses: RwLock<()>,
     footprint: Mutex<Footprint>,
     pub(super) stopped: Stopped,
     seen: Mutex<Seen>,
@@ -129,22 +135,48 @@ impl Monitor {
         *self.allowance.lock() = Some(allowance);
     }
 
-    /// Like [`Self::with_reserve`], but returns `None` if there is no allowance.
-    pub(super) fn with_allowance<T>(&self, change: impl FnOnce(&mut Allowance) -> T) -> Option<T> {
-        let mut allowance = self.allowance.lock();
+    /// Returns `None` if there is no allowance.
+    pub(super) fn read_allowance<T>(&self, read: impl FnOnce(&Allowance) -> T) -> Option<T> {
+        self.allowance.lock().as_ref().map(read)
+    }
+
+    /// Changes the allowance at the present time, and has a heartbeat sent at once if writers are affected. Returns
+    /// `None` if there is no allowance.
+    pub(super) fn change_allowance<T>(&self, change: impl FnOnce(&mut Allowance, Instant) -> T) -> Option<T> {
+        let (mut allowance, now) = (self.allowance.lock(), Instant::now());
         let allowance = allowance.as_mut()?;
-        let stage = |allowance: &Allowance| (allowance.is_short(), allowance.is_at_limit());
-        let (before, result) = (stage(allowance), change(allowance));
-        if stage(allowance) > before {
+        let effect = |it: LimitReport| {
+            (
+                it.waiting(),
+                it.refused(),
+                it.is_full(),
+                [it.data_bytes_max, it.cache_bytes_max],
+                it.pause.as_micros().checked_ilog2(),
+            )
+        };
+        let before = effect(allowance.report(now));
+        let result = change(allowance, now);
+        if effect(allowance.report(now)) != before {
             self.ran_short.notify_one();
         }
         Some(result)
     }
 
+    pub(super) fn limit_report(&self) -> Option<LimitReport> {
+        self.read_allowance(|allowance| allowance.report(Instant::now()))
+    }
+
+    pub(super) fn wrote(&self, bytes: u64) {
+        self.written.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub(super) fn written(&self) -> u64 {
+        self.written.load(Ordering::Relaxed)
+    }
+
     /// Whether the data must not grow, because of the disk or of the limit.
     pub(super) fn is_short(&self) -> bool {
-        self.with_allowance(|allowance| allowance.is_short())
-            .unwrap_or_else(|| self.reserve.lock().is_short())
+        self.limit_report().map_or_else(|| self.reserve.lock().is_short(), |report| report.is_short())
     }
 
     pub(super) fn is_vacuum_futile(&self) -> bool {
@@ -154,7 +186,12 @@ impl Monitor {
     /// Records who holds the snapshot that keeps a vacuum from making room, or that nobody does.
     pub(super) fn see_awaited(&self, holder: Option<&str>) {
         let finding = holder.map(|who| format!("{who} holds an old snapshot, so vacuum cannot make room"));
-        self.seen.lock().awaited.see(finding, Instant::now());
+        let is_held_back = {
+            let awaited = &mut self.seen.lock().awaited;
+            awaited.see(finding, Instant::now());
+            awaited.symptom(Name::VacuumBlocked, FUTILE_AFTER).is_some()
+        };
+        self.change_allowance(|allowance, now| allowance.see_snapshot(is_held_back, now));
     }
 
     pub(super) fn lacks_durability(&self) -> bool {

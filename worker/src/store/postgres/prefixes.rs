@@ -171,7 +171,7 @@ pub(super) async fn follow_setting(session: &Session, is_wanted: bool) {
             let floor = session.monitor.with_reserve(|reserve| reserve.copy_floor(disk));
             disk.free_bytes.saturating_sub(floor) < rows.saturating_mul(BUILD_BYTES_PER_ROW)
         };
-        let allowed = session.monitor.with_allowance(|allowance| allowance.room());
+        let allowed = session.monitor.read_allowance(|allowance| allowance.room());
         rows < TABLE_ROWS_MIN
             || !session.are_prefixes_listed.load(Ordering::Relaxed)
             || allowed.is_some_and(|room| room < rows.saturating_mul(BUILD_BYTES_PER_ROW))

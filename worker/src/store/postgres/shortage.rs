@@ -69,9 +69,10 @@ pub(super) async fn guard_reserve(session: &Session) {
 
 /// Makes all purges and vacuums urgent while the disk is short, since writers wait for the room.
 pub(super) fn report_urgency(session: &Session) {
-    let is_short = session.monitor.is_short();
+    let is_urgent =
+        session.monitor.is_short() || session.monitor.limit_report().is_some_and(|it| it.is_behind());
     for job in [Job::Purge, Job::Vacuum] {
-        session.scheduler.report(job, REPORTER, Backlog::urgent(f64::from(is_short)));
+        session.scheduler.report(job, REPORTER, Backlog::urgent(f64::from(is_urgent)));
     }
 }
 
@@ -88,7 +89,7 @@ pub(super) async fn make_room(
     let (measuring, Some(disk)) = (began.elapsed(), space()) else { return Ok(Duration::ZERO) };
     if session.monitor.with_reserve(|reserve| reserve.see_size(size, reusable, disk)) {
         vacuum::await_older_snapshots(session).await?;
-        vacuum::vacuum_all(session).await?;
+        vacuum::without_time_limit(session, async |client| vacuum::vacuum_all(session, client).await).await?;
         let disk = space().unwrap_or(disk);
         session.monitor.with_reserve(|reserve| reserve.vacuumed(disk));
     }

@@ -41,6 +41,7 @@ mod limits;
 mod logins;
 mod memo;
 mod monitor;
+mod packing;
 mod pooler;
 mod prefixes;
 mod relog;

@@ -5,9 +5,11 @@
 //! A vacuum cannot be cut into steps. So each table is one step, and the job's window at its start decides how long
 //! PostgreSQL pauses between pages.
 
+use std::mem::DropGuard;
 use std::time::Duration;
 
 use tercet_scheduler::{Backlog, Job};
+use tokio_postgres::Client;
 
 use super::super::StoreError;
 use super::Session;
@@ -96,20 +98,35 @@ pub(super) async fn await_older_snapshots(session: &Session) -> Result<(), Store
     }
 }
 
-/// Makes the room of all deleted data reusable, however long that takes. It runs at full speed in any window, since
-/// writers wait for the room, or soon will.
-pub(super) async fn vacuum_all(session: &Session) -> Result<(), StoreError> {
+/// Runs `work` on a writing connection whose statements may take any time, and wait for a routine vacuum. The connection
+/// stays open after a success, since the server may not grant another.
+pub(super) async fn without_time_limit<T>(
+    session: &Session,
+    work: impl AsyncFnOnce(&Client) -> Result<T, StoreError>,
+) -> Result<T, StoreError> {
+    const LIFT: &str = "SET statement_timeout = 0; SET lock_timeout = 0";
     let _step = session.scheduler.step(Job::Vacuum).await;
-    let client = session.writers.get_for_good().await?;
-    // A routine vacuum may hold a table for long.
-    within(session.timeout, client.batch_execute("SET statement_timeout = 0; SET lock_timeout = 0")).await?;
+    // If the work fails or is cancelled, the connection must not go back to the pool without its time limits.
+    let client = DropGuard::new(session.writers.get().await?, |it| drop(super::pool::Pooled::take(it)));
+    within(session.timeout, client.batch_execute(LIFT)).await?;
+    let result = work(&client).await?;
+    let limit_ms = session.target.statement_timeout.as_millis().min(i32::MAX as u128);
+    let restore = format!("SET statement_timeout = {limit_ms}; SET lock_timeout = {limit_ms}");
+    within(session.timeout, client.batch_execute(&restore)).await?;
+    drop(DropGuard::dismiss(client));
+    Ok(result)
+}
+
+/// Makes the room of all deleted data reusable, on a connection [without a time limit](without_time_limit). It runs at
+/// full speed in any window, since writers wait for the room, or soon will.
+pub(super) async fn vacuum_all(session: &Session, client: &Client) -> Result<(), StoreError> {
     let sql = match session.target.bytes_max {
         None => "VACUUM (PARALLEL 0) tercet.entry, tercet.piece, tercet.redo",
         // Under a limit the logs' files have to shrink, which their settings otherwise prevent. PostgreSQL would skip
         // the indexes if few pages have dead rows, and could then not cut those pages off.
         Some(_) => {
             "VACUUM (PARALLEL 0, TRUNCATE ON, INDEX_CLEANUP ON) \
-             tercet.entry, tercet.piece, tercet.redo, tercet.journal, tercet.key_count_change"
+             tercet.entry, tercet.piece, tercet.redo, tercet.journal, tercet.key_count, tercet.key_count_change"
         }
     };
     within(BULK_TIMEOUT, client.batch_execute(sql)).await

@@ -139,7 +139,7 @@ impl Site {
             let outcome = if is_behind { Err("many have waited for over a minute") } else { Ok(()) };
             self.coordinator.hub().background().note(KEEPING_UP, outcome);
             let hub = self.coordinator.hub();
-            let is_urgent = is_behind || hub.size_limit().are_disks_short.load(Ordering::Relaxed);
+            let is_urgent = is_behind || hub.disks().are_short();
             hub.scheduler().report(Job::Expiry, REPORTER, Backlog::urgent(is_urgent.into()));
         }
         Ok((page.rows.into_iter().map(|row| layout.numbering.shown_key(row.key)).collect(), page.next))

@@ -231,12 +231,12 @@ impl Site {
     /// Describes the shortage of disk space, if there is one. It ignores `maxmemory`, which a follower leaves to its
     /// source as a Redis replica does.
     async fn shortage(&self) -> Result<Option<Shortage>, OpError> {
-        let limit = self.coordinator.hub().size_limit();
-        if !limit.are_disks_short.load(Ordering::Relaxed) {
+        let disks = self.coordinator.hub().disks().state();
+        if !disks.is_short {
             return Ok(None);
         }
         let counts = self.coordinator.as_stored().count(Accuracy::Any).await?;
-        let (layout, disk) = (self.coordinator.engine().numbering.layout(), *limit.tightest_disk.lock());
+        let (layout, disk) = (self.coordinator.engine().numbering.layout(), disks.tightest);
         let mut shortage = Shortage { disk, held_bytes: 0, staged_bytes: 0, is_emptying: false };
         for (stored, count) in counts {
             shortage.held_bytes += count.bytes;

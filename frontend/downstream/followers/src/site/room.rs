@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use tercet_common::mutants::{self, Mutant};
-use tercet_maxmemory::size_limit::ShortDisk;
+use tercet_hub::disks::ShortDisk;
 
 /// The bytes of a disk that one byte of new data may take for a while. It is written to the log, the row and
 /// PostgreSQL's own log, and several workers may share the disk.

@@ -5,7 +5,6 @@
 //! writes are settled, or as soon as it is empty if clients are waiting for it.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
@@ -90,8 +89,7 @@ impl Coordinator {
 
     /// Describes the emptying from `at` on. It is urgent if clients wait for a database, or for room on the disks.
     fn backlog_from(&self, at: RowId) -> Backlog {
-        let is_awaited =
-            self.shows_retired() || self.hub().size_limit().are_disks_short.load(Ordering::Relaxed);
+        let is_awaited = self.shows_retired() || self.hub().disks().need_room();
         Backlog { urgency: f64::from(is_awaited), ..Backlog::of(Partitions::ALL.left_from(at.partition)) }
     }
 

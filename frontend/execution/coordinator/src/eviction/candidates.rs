@@ -10,8 +10,6 @@
 //!
 //! Nothing is listed while the pool has enough keys whose use is not remembered, since no key ranks lower.
 
-use std::sync::atomic::Ordering;
-
 use hashbrown::HashMap;
 use tercet_common::{Database, Key, KeyFilter, PartitionId, UnixMillis};
 use tercet_hub::Hub;
@@ -114,7 +112,7 @@ impl Candidates {
         wanted: usize,
     ) -> Result<Vec<Victim>, OpError> {
         let hub = coordinator.hub();
-        let samples = (hub.size_limit().samples.load(Ordering::Relaxed) as usize).clamp(1, SAMPLES_MAX);
+        let samples = (hub.size_limit().samples() as usize).clamp(1, SAMPLES_MAX);
         let has_unused = self.pool.get(wanted * samples).is_some_and(|candidate| candidate.rank == 0);
         if self.pool.is_empty() {
             self.sample(coordinator, policy, counts, POOL_KEYS_MAX).await?;

@@ -44,7 +44,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// The usual interval between counts of the data's size. They find changes that the running estimate misses, such as
 /// expiry.
 const COUNT_INTERVAL: Duration = Duration::from_secs(5);
-/// The interval between counts of the data's size while writes are refused, and the pause after an error.
+/// The interval between counts of the data's size while nothing can be evicted, and the pause after an error.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Once the size estimate has not changed for this long, it is checked by an exact count, unless it equals the last one.
 const QUIET_INTERVAL: Duration = Duration::from_secs(1);
@@ -61,7 +61,7 @@ pub async fn run(coordinator: Coordinator) {
         let settings = limit.settings();
         candidates.clear();
         let elsewhere = RemoteSizes::new(&coordinator, settings);
-        if settings.bytes_max > 0 {
+        if settings.is_enforced() {
             let enforcer = Enforcer::new(&coordinator, settings, &elsewhere, &mut candidates);
             join(enforcer.run(), elsewhere.follow()).await;
         }
@@ -95,7 +95,13 @@ impl<'a> Enforcer<'a> {
 
     async fn run(mut self) {
         let (coordinator, limit) = (self.coordinator, self.limit());
-        while limit.settings() == self.settings {
+        loop {
+            // The room in a single database changes within one version.
+            let present = limit.settings();
+            if present.version != self.settings.version {
+                return;
+            }
+            self.settings = present;
             if !coordinator.is_read_only() {
                 let outcome = self.round().await;
                 if let Some((measure, pause_min)) =
@@ -117,7 +123,7 @@ impl<'a> Enforcer<'a> {
         let (limit, settings, began) = (self.limit(), self.settings, Instant::now());
         let (mut size, mut changed_at) = (limit.own_size(), began);
         // The part of the estimate that the last sample did not show is no reason to take another.
-        let size_max = settings.bytes_max.saturating_add(last.unconfirmed.unwrap_or(0));
+        let size_max = settings.effective_max().saturating_add(last.unconfirmed.unwrap_or(0));
         while limit.settings() == settings {
             sleep(CHECK_INTERVAL).await;
             if size != limit.own_size() {
@@ -128,8 +134,8 @@ impl<'a> Enforcer<'a> {
                 self.trust.end();
             }
             let pause = match limit.verdict() {
-                Verdict::Wait if limit.limited_size() > settings.bytes_max => return,
-                Verdict::Refuse => RETRY_INTERVAL,
+                Verdict::Wait if limit.limited_size() > settings.effective_max() => return,
+                _ if limit.is_stuck() && limit.limited_size() > settings.effective_max() => RETRY_INTERVAL,
                 _ if limit.is_stuck() || limit.limited_size() > size_max => pause_min,
                 _ if is_quiet && (size != last.bytes || last.unconfirmed.is_some()) => pause_min,
                 _ => COUNT_INTERVAL,
@@ -153,13 +159,13 @@ impl<'a> Enforcer<'a> {
         if settings.policy.order().is_some() && !hub.usage_table().suits(keys) {
             _ = tercet_os::thread::spawn_blocking(move || hub.usage_table().grow_for(keys)).await;
         }
-        match measure.bytes + others.bytes > settings.bytes_max {
+        match measure.bytes + others.bytes > settings.effective_max() {
             true => self.evict_to_limit(&measure, &others).await?,
             false => limit.conclude(settings, EvictionResult::Done),
         }
         // This frontend has freed nothing, so only the other frontends can bring the size down.
         let is_unchanged = limit.own_size() == measure.bytes + measure.unconfirmed.unwrap_or(0);
-        if others.bytes > 0 && is_unchanged && limit.limited_size() > settings.bytes_max {
+        if others.bytes > 0 && is_unchanged && limit.limited_size() > settings.effective_max() {
             sleep(BUSY_INTERVAL).await;
         }
         let pause_min = measure.pace.pause(began.elapsed());
@@ -187,7 +193,7 @@ impl<'a> Enforcer<'a> {
         let counts = self.coordinator.count(Accuracy::ExactKeysAndBytes).await?;
         let bytes = totals(&counts).1.cast_signed();
         end_count(bytes);
-        self.trust.counted(bytes, others.bytes, self.settings.bytes_max, began..Instant::now());
+        self.trust.counted(bytes, others.bytes, self.settings.effective_max(), began..Instant::now());
         Ok(Measure { counts, bytes, unconfirmed: None, pace: Pace { count_took: began.elapsed() } })
     }
 
@@ -196,16 +202,18 @@ impl<'a> Enforcer<'a> {
         let ((keys, bytes), began) = (totals(&measure.counts), Instant::now());
         let key_bytes = bytes.div_ceil(keys.max(1)).max(1);
         let own = Part { bytes: measure.bytes, share: own_share(coordinator, settings) };
-        let mut excess = own.due(own.bytes + others.bytes - settings.bytes_max, &others.evicting);
+        let mut excess = own.due(own.bytes + others.bytes - settings.effective_max(), &others.evicting);
         if excess == 0 && others.evicting.is_empty() {
             self.give_up(measure, others);
             return Ok(());
         }
         self.candidates.rank_afresh(coordinator.hub(), settings.policy);
         // Quicker frontends may free this one's part too.
-        while excess > 0 && limit.limited_size() > settings.bytes_max - settings.bytes_max / MARGIN_SHARE {
-            if measure.pace.is_count_due(began.elapsed(), limit.limited_size() > settings.bytes_max)
-                || limit.settings() != settings
+        while excess > 0
+            && limit.limited_size() > settings.effective_max() - settings.effective_max() / MARGIN_SHARE
+        {
+            if measure.pace.is_count_due(began.elapsed(), limit.limited_size() > settings.effective_max())
+                || !limit.is_current(settings)
             {
                 return Ok(());
             }
@@ -263,7 +271,7 @@ async fn evict(
         let hub = announcement.hub();
         let is_due = |row: &&Row| {
             left.load(Ordering::Relaxed) > 0
-                && hub.size_limit().settings() == settings
+                && hub.size_limit().is_current(settings)
                 && victim.is_still_due(hub, settings.policy, row.content.expires_at(), now)
         };
         let Some(Row { content, .. }) = row.filter(is_due) else { return (Change::Keep, None) };
@@ -282,7 +290,7 @@ async fn evict(
     if is_paged {
         coordinator.engine().reclaim_pages(key);
     }
-    coordinator.hub().size_limit().evicted_keys.fetch_add(1, Ordering::Relaxed);
+    coordinator.hub().size_limit().count_eviction();
     ACTIVITY.evicted.increment(1);
     Ok(size)
 }

@@ -50,12 +50,13 @@ impl<'a> RemoteSizes<'a> {
         let (limit, settings) = (self.coordinator.hub().size_limit(), self.settings);
         let (mut own, mut asked_at) = (limit.own_size(), Instant::now());
         let (mut size, mut changed_at) = (limit.limited_size(), asked_at);
-        while self.coordinator.shards().is_some() && limit.settings() == settings {
+        while self.coordinator.shards().is_some() && limit.is_current(settings) {
             sleep(CHECK_INTERVAL).await;
             if size != limit.limited_size() {
                 (size, changed_at) = (limit.limited_size(), Instant::now());
             }
-            let is_busy = changed_at.elapsed() < INTERVAL && size > settings.bytes_max - settings.slack();
+            let is_busy =
+                changed_at.elapsed() < INTERVAL && size > settings.effective_max() - settings.slack();
             if (limit.own_size() - own).abs() >= self.allowance() / 2
                 || asked_at.elapsed() >= if is_busy { BUSY_INTERVAL } else { INTERVAL }
             {
@@ -126,10 +127,10 @@ impl<'a> RemoteSizes<'a> {
 
 /// The part of the limit that corresponds to these partitions.
 fn share(settings: Settings, ranges: impl Iterator<Item = Partitions>) -> i64 {
-    settings.bytes_max / i64::from(PARTITIONS) * ranges.map(|range| range.count() as i64).sum::<i64>()
+    settings.effective_max() / i64::from(PARTITIONS) * ranges.map(|range| range.count() as i64).sum::<i64>()
 }
 
 pub(super) fn own_share(coordinator: &Coordinator, settings: Settings) -> i64 {
-    let Some(shards) = coordinator.shards() else { return settings.bytes_max };
+    let Some(shards) = coordinator.shards() else { return settings.effective_max() };
     share(settings, shards.map().own().map(|(range, _)| range))
 }

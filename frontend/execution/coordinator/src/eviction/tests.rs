@@ -105,10 +105,7 @@ impl Cache {
     /// Runs one round, and returns the counts that it has asked for, and the number of keys that it has evicted.
     async fn round(&self, enforcer: &mut Enforcer<'_>) -> (Vec<Accuracy>, u64) {
         enforcer.round().await.unwrap();
-        (
-            std::mem::take(&mut *self.recorded.counts.lock()),
-            self.limit().evicted_keys.swap(0, Ordering::Relaxed),
-        )
+        (std::mem::take(&mut *self.recorded.counts.lock()), self.limit().take_evicted_keys())
     }
 
     async fn set(&self, key: Key, expires_at: Option<UnixMillis>) {

@@ -3,7 +3,9 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use tercet_coordinator::eviction;
+use tercet_coordinator::{Busy, eviction};
+use tercet_hub::disks::DiskState;
+use tercet_monitoring::limit::{HeldWrites, LimitReport};
 
 use super::support::TestServer;
 use crate::testing::{TestClient, frame};
@@ -163,4 +165,76 @@ async fn evicting_one_large_key_saves_the_small_ones() {
     fill(&mut client, 'a', 0..100, "EX 1000").await;
     limit(&server, &mut client, "volatile-ttl", 150).await;
     client.play("EXISTS large => 0\nDBSIZE => 100").await;
+}
+
+/// Tells the frontend what the worker of `tercet serve` would.
+fn report_limit(server: &TestServer, report: LimitReport) {
+    let state = DiskState { is_short: report.is_short(), limit: Some(report), ..DiskState::default() };
+    server.gateway.hub().set_disks(state);
+}
+
+fn room_for(keys: usize, used_by: usize) -> LimitReport {
+    let [data_bytes_max, data_bytes] = [keys, used_by].map(|keys| (keys * KEY_BYTES) as u64);
+    LimitReport {
+        data_bytes,
+        data_bytes_max,
+        cache_bytes_max: data_bytes_max * 3 / 4,
+        ..LimitReport::default()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_database_refuses_writes_unless_the_store_may_evict() {
+    for maxmemory in [0, 1_000] {
+        let server = server();
+        let mut client = server.connect();
+        fill(&mut client, 'a', 0..100, "").await;
+        report_limit(&server, room_for(100, 100));
+        limit(&server, &mut client, "noeviction", maxmemory).await;
+        let shown = [info(&mut client, "maxmemory").await, info(&mut client, "used_memory").await];
+        assert_eq!(shown, [100 * KEY_BYTES; 2]);
+        let refusal = client.answer("SET k v").await;
+        assert!(refusal.starts_with("-OOM") && refusal.contains("'database-bytes-max'"), "{refusal}");
+
+        // The worker has not seen the evictions yet, and still reports a full database.
+        limit(&server, &mut client, "allkeys-lru", maxmemory).await;
+        assert_eq!(info(&mut client, "maxmemory").await, 75 * KEY_BYTES);
+        assert!((70..=75).contains(&count(&mut client, 'a').await));
+        fill(&mut client, 'b', 0..100, "").await;
+        assert_eq!(server.gateway.own_symptoms(), []);
+        assert!(client.answer("CONFIG GET maxmemory").await.contains(&(maxmemory * KEY_BYTES).to_string()));
+    }
+}
+
+#[tokio::test]
+async fn writes_wait_for_a_vacuum_and_are_refused_only_if_that_is_futile() {
+    let server = TestServer::with(|config| {
+        config.request_timeout = Duration::from_millis(20);
+        config.slow_timeout = Duration::from_millis(50);
+    });
+    let (mut client, in_vain) = (server.connect(), Busy::Vacuum.to_string());
+    for (held, is_blocked, set, del) in [
+        (HeldWrites::Growing, false, &*in_vain, "0"),
+        (HeldWrites::All, false, &in_vain, &in_vain),
+        (HeldWrites::Growing, true, "-OOM command not allowed", "0"),
+        (HeldWrites::All, true, "-OOM no write", "-OOM no write"),
+        (HeldWrites::None, true, "OK", "1"),
+    ] {
+        report_limit(&server, LimitReport { held, is_blocked, ..room_for(100, 0) });
+        for (command, expected) in [("GET k", "nil"), ("SET k v", set), ("DEL k", del)] {
+            let answer = client.answer(command).await;
+            assert!(answer.contains(expected), "{held:?}, {is_blocked}, {command}: {answer}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_script_that_only_deletes_does_not_wait_for_a_vacuum_of_a_full_database() {
+    let server = TestServer::with(|config| config.slow_timeout = Duration::from_secs(10));
+    let mut client = server.connect();
+    client.play("SET lock held => OK").await;
+    report_limit(&server, LimitReport { held: HeldWrites::Growing, ..room_for(100, 100) });
+    client.play(r#"EVAL "return redis.call('del', KEYS[1])" 1 lock => 1"#).await;
+    let refusal = client.answer(r#"EVAL "return redis.call('set', KEYS[1], 1)" 1 lock"#).await;
+    assert!(refusal.starts_with("-OOM"), "{refusal}");
 }

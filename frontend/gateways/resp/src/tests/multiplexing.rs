@@ -7,6 +7,8 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{sleep, timeout};
 
+use tercet_hub::backpressure::Backlog;
+
 use super::support::TestServer;
 use crate::testing::TestClient;
 
@@ -17,7 +19,7 @@ const BURST: usize = 100;
 async fn waiting_client() -> (TestServer, TestClient) {
     let server = TestServer::with_endless_turns();
     let mut client = server.connect();
-    server.gateway.admission.set_debt(1.0);
+    server.gateway.admission.report_backlogs([Backlog::Checkpoints { debt: 1.0 }]);
     client.send("SET k 1\r\n".repeat(BURST)).await;
     sleep(GAP).await;
     assert_eq!(server.gateway.admission.pressure()[1].waiting_clients, 1);
@@ -56,7 +58,7 @@ async fn a_client_that_sends_only_in_answer_to_replies_takes_turns() {
     server.engine.obstacles.lock().commits = None;
     unfinished.unwrap()();
     client.expect(":1\r\n").await;
-    server.gateway.admission.set_debt(1.0);
+    server.gateway.admission.report_backlogs([Backlog::Checkpoints { debt: 1.0 }]);
     client.send("SET k 1\r\n".repeat(BURST)).await;
     assert!(timeout(GAP, client.line()).await.is_err());
 }
@@ -67,7 +69,7 @@ async fn the_input_of_a_client_that_closes_while_it_waits_for_a_turn_still_runs(
     client.send("INCR k\r\n").await;
     client.stream.shutdown().await.unwrap();
     sleep(GAP).await;
-    server.gateway.admission.set_debt(0.0);
+    server.gateway.admission.report_backlogs([Backlog::Checkpoints { debt: 0.0 }]);
     assert_eq!(client.closed().await.0, "+OK\n".repeat(BURST) + ":2\n");
 }
 

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use tokio::io::AsyncReadExt;
 
+use tercet_hub::backpressure::Backlog;
+
 use super::support::TestServer;
 use crate::testing::frame;
 
@@ -169,7 +171,7 @@ async fn a_pipeline_fetches_its_keys_together_and_executes_in_order() {
 async fn a_burst_waits_for_its_turns_while_short_commands_pass() {
     let server = TestServer::new();
     let (mut burst, mut other) = (server.connect(), server.connect());
-    server.gateway.admission.set_debt(1.0);
+    server.gateway.admission.report_backlogs([Backlog::Checkpoints { debt: 1.0 }]);
     burst.send("SET k 1\r\n".repeat(100)).await;
     while server.gateway.admission.pressure().iter().all(|pressure| pressure.waiting_clients == 0) {
         tokio::task::yield_now().await;
@@ -177,7 +179,7 @@ async fn a_burst_waits_for_its_turns_while_short_commands_pass() {
     other.play("GET k => nil\nINCR n => 1").await;
     let pressure = server.gateway.admission.pressure()[1].to_string();
     assert!(pressure.starts_with("writes: limit 0 KiB, set by the checkpoints; 1 waiting"), "{pressure}");
-    server.gateway.admission.set_debt(0.0);
+    server.gateway.admission.report_backlogs([Backlog::Checkpoints { debt: 0.0 }]);
     burst.expect("+OK\r\n".repeat(100)).await;
 }
 
@@ -186,7 +188,7 @@ async fn a_request_timeout_that_is_set_also_ends_the_wait_for_a_turn() {
     let timeout = std::time::Duration::from_millis(20);
     let server =
         TestServer::with(|config| (config.request_timeout, config.slow_timeout) = (timeout, timeout));
-    server.gateway.admission.set_debt(1.0);
+    server.gateway.admission.report_backlogs([Backlog::Checkpoints { debt: 1.0 }]);
     let script = format!("SET k {} => -BUSY … \n GET k => nil", "v".repeat(20_000));
     server.connect().play(&script).await;
 }
@@ -197,7 +199,7 @@ async fn the_bytes_that_a_transaction_wrote_count_for_the_next_one() {
     let mut client = server.connect();
     client.play("MULTI => OK \n SETRANGE k 100000 x => QUEUED \n EXEC => [100001]").await;
     client.play("MULTI => OK \n INCR n => QUEUED").await;
-    server.gateway.admission.set_debt(1.0);
+    server.gateway.admission.report_backlogs([Backlog::Checkpoints { debt: 1.0 }]);
     client.send("EXEC\r\n").await;
     let waits = async {
         while server.gateway.admission.pressure()[1].waiting_clients == 0 {
@@ -205,7 +207,7 @@ async fn the_bytes_that_a_transaction_wrote_count_for_the_next_one() {
         }
     };
     tokio::time::timeout(tercet_coordinator::gated::HANG, waits).await.unwrap();
-    server.gateway.admission.set_debt(0.0);
+    server.gateway.admission.report_backlogs([Backlog::Checkpoints { debt: 0.0 }]);
     client.expect("*1\r\n:1\r\n").await;
 }
 

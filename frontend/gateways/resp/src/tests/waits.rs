@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tercet_config::PoolSizes;
 use tercet_coordinator::Busy;
+use tercet_hub::backpressure::Backlog;
 use tercet_hub::ledger::Kind;
 
 use super::support::TestServer;
@@ -46,9 +47,9 @@ async fn a_write_that_gets_no_turn_or_no_room_is_refused_with_the_cause() {
         assert!(answer.starts_with("-BUSY") && answer.contains(&expected), "{answer}");
         client.play("GET k => nil").await;
     };
-    gateway.admission.set_debt(1.0);
+    gateway.admission.report_backlogs([Backlog::Checkpoints { debt: 1.0 }]);
     refusal(Busy::Checkpoint).await;
-    gateway.admission.set_debt(0.0);
+    gateway.admission.report_backlogs([Backlog::Checkpoints { debt: 0.0 }]);
     let _all = gateway.hub().ledger().count(Kind::Written, gateway.config.memory.large_write_bytes);
     refusal(Busy::LargeWrites).await;
 }

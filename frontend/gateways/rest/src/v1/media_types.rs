@@ -136,7 +136,7 @@ impl Drop for Writing<'_> {
 /// Deletes unused media type records every hour, and sooner once evictions may have left half of the records
 /// unused. It never returns.
 pub(crate) async fn keep_sweeping(coordinator: &Coordinator) {
-    let evicted = || coordinator.hub().size_limit().evicted_keys.load(Ordering::Relaxed);
+    let evicted = || coordinator.hub().size_limit().evicted_keys();
     let (mut evicted_before, mut kept) = (0, 0);
     loop {
         let began = Instant::now();

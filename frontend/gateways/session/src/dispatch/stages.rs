@@ -24,7 +24,7 @@ use crate::pipeline::Footprint;
 use crate::routing::{Route, ShardHold, Spread};
 use crate::state::commands_of;
 
-/// How often a command that waits for a budget or for eviction tries again.
+/// How often a command that waits for a budget or for background work tries again.
 const BUDGET_RETRY: Duration = Duration::from_millis(10);
 
 /// One try to start a command.
@@ -86,8 +86,7 @@ impl Dispatcher {
         self.check_subscribed_mode(attempt)?;
         self.check_role(attempt)?;
         self.await_unpause(attempt)?;
-        self.await_eviction(attempt)?;
-        self.await_indexes(attempt)?;
+        self.await_background_work(attempt)?;
         self.queue_in_multi(attempt)?;
         self.fetch_code(attempt, cx)?;
         let weight = self.weigh(attempt);
@@ -220,28 +219,18 @@ impl Dispatcher {
         Err(Stop::Wait)
     }
 
+    /// Makes a write wait while eviction, a vacuum or the indexes are too far behind, and refuses it if there is no room.
     #[inline]
-    fn await_eviction(&mut self, attempt: &mut Attempt<'_>) -> Result<(), Stop> {
-        if !self.session.waits_for_eviction(&self.gateway, attempt.entry, &attempt.command.words)? {
-            return Ok(());
+    fn await_background_work(&mut self, attempt: &mut Attempt<'_>) -> Result<(), Stop> {
+        let Self { gateway, session, pipeline, .. } = self;
+        let (entry, words) = (attempt.entry, &attempt.command.words);
+        let mut hold = session.hold_for_room(gateway, entry, words)?;
+        if hold.is_none() && gateway.hub().changes().has_indexes() {
+            hold = session.hold_for_indexes(gateway, entry, words, pipeline.bytes())?;
         }
-        self.gateway.admission.note_wait("data is added faster than keys can be evicted");
-        Err(self.wait(attempt, Busy::Eviction, self.gateway.config.slow_timeout, Some(BUDGET_RETRY)))
-    }
-
-    #[inline]
-    fn await_indexes(&mut self, attempt: &mut Attempt<'_>) -> Result<(), Stop> {
-        if !self.gateway.hub().changes().has_indexes()
-            || !self.session.waits_for_indexes(
-                &self.gateway,
-                attempt.entry,
-                &attempt.command.words,
-                self.pipeline.bytes(),
-            )?
-        {
-            return Ok(());
-        }
-        Err(self.wait(attempt, Busy::Indexing, self.gateway.config.slow_timeout, Some(BUDGET_RETRY)))
+        let Some(hold) = hold else { return Ok(()) };
+        let cause = gateway.admission.hold(hold);
+        Err(self.wait(attempt, cause, self.gateway.config.slow_timeout, Some(BUDGET_RETRY)))
     }
 
     #[inline]

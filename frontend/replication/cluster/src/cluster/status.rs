@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use tercet_common::PartitionId;
 use tercet_coordinator::KeyCount;
-use tercet_coordinator::status::{Breaker, ClusterStatus, DamageStatus, Role, ShardLoad, WorkerStatus};
+use tercet_coordinator::status::{
+    Breaker, ClusterStatus, DamageStatus, Role, ShardLoad, SizeLimitStatus, WorkerStatus,
+};
 use tercet_core::WorkerIx;
 use tercet_core::transactions::names;
 use tercet_membership::beat::Identity;
@@ -105,6 +107,7 @@ impl Cluster {
             expired_keys: self.traffic.expired_keys(),
             replicas: config.map_or(0, |config| config.copies()),
             one_database: self.config.has_one_database,
+            size_limit: SizeLimitStatus::of(&context.hub),
             workers,
             partitions: survey.partitions.shown(self.config.has_one_database),
             ring: ring_status,

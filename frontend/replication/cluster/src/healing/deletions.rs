@@ -8,6 +8,7 @@ use tercet_common::{Key, RowId};
 use tercet_core::Counts;
 use tercet_healing::throttle::Throttle;
 use tercet_healing::tombstones::Tombstones;
+use tercet_hub::backpressure::Backlog;
 use tercet_ring::Partitions;
 
 /// The lag of the sweeper at which writers are throttled. The sweeper has its largest share by then.
@@ -85,11 +86,10 @@ impl Deletions {
         self.collection.lock().adjust();
     }
 
-    /// See [`super::Healing::write_pause`].
-    pub(super) fn write_pause(&self) -> Option<(Duration, &'static str)> {
-        let expiry = (self.expiry.lock().pause(), "keys expire faster than they can be deleted");
-        let cause = "keys are deleted faster than their tombstones can be collected";
-        Some(expiry.max((self.collection.lock().pause(), cause))).filter(|(pause, _)| !pause.is_zero())
+    /// Returns the backlogs of expiry and of collection.
+    pub(crate) fn backlogs(&self) -> [Backlog; 2] {
+        let expiry = Backlog::Expiry { pause: self.expiry.lock().pause() };
+        [expiry, Backlog::Collection { pause: self.collection.lock().pause() }]
     }
 }
 
@@ -106,7 +106,7 @@ mod tests {
             deletions.count_expiries(&Counts { expiring: 2_000, expired: 1_000, ..Counts::default() });
             deletions.note_expiry_lag(lag);
             deletions.adjust_throttles();
-            assert_eq!(deletions.write_pause().is_some_and(|(_, why)| why.contains("expire")), is_paused);
+            assert_eq!(deletions.backlogs()[0] != Backlog::Expiry { pause: Duration::ZERO }, is_paused);
         }
     }
 
@@ -119,7 +119,10 @@ mod tests {
             assert_eq!(deletions.note_overdue(2 * OVERDUE_TOMBSTONES_MAX, is_hindered), is_hindered);
             deletions.adjust_throttles();
             assert_eq!(
-                (deletions.collection_urgency(), deletions.write_pause().is_none()),
+                (
+                    deletions.collection_urgency(),
+                    deletions.backlogs()[1] == Backlog::Collection { pause: Duration::ZERO }
+                ),
                 (1.0, is_hindered)
             );
         }

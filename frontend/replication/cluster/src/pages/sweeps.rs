@@ -54,7 +54,7 @@ impl Pages {
         let mut doublings = 0;
         for round in 1..=usize::MAX {
             tercet_os::beat::sleep(ROUND_INTERVAL).await;
-            if self.context.are_disks_short() {
+            if self.context.hub.disks().need_room() {
                 doublings = DOUBLINGS_MAX;
             }
             let began = Instant::now();
@@ -93,8 +93,10 @@ impl Pages {
     /// that must keep up with the writers.
     async fn search_step(&self, began: Instant) -> Step {
         let overtime = began.elapsed().saturating_sub(SLOW_SEARCH).div_duration_f64(SEARCH_OVERTIME_MAX);
-        self.context
-            .report(Job::PageSearch, Backlog::urgent(overtime.max(self.context.are_disks_short().into())));
+        self.context.report(
+            Job::PageSearch,
+            Backlog::urgent(overtime.max(self.context.hub.disks().need_room().into())),
+        );
         self.context.hub.scheduler().step(Job::PageSearch).await
     }
 

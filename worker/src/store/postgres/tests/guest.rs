@@ -1,6 +1,7 @@
 //! The store of a sole worker, in a database that belongs to an application or on a managed service.
 
 use futures_util::future::join_all;
+use tercet_monitoring::limit::HeldWrites;
 
 use super::super::{bodies, fence, limit, vacuum};
 use super::*;
@@ -23,12 +24,12 @@ pub(super) async fn opened_as_guest(database: &str) -> PostgresStore {
     open_as_guest(database).await.unwrap()
 }
 
-async fn number(client: &Client, sql: &str) -> i64 {
+pub(super) async fn number(client: &Client, sql: &str) -> i64 {
     client.query_one(sql, &[]).await.unwrap().get(0)
 }
 
 /// Begins a transaction with the snapshot and the locks of `pg_dump`.
-async fn begin_dump(database: &str) -> Client {
+pub(super) async fn begin_dump(database: &str) -> Client {
     let dump = connect(database).await;
     let tables = "SELECT string_agg('tercet.' || tablename, ', ') FROM pg_tables WHERE schemaname = 'tercet'";
     let tables: String = dump.query_one(tables, &[]).await.unwrap().get(0);
@@ -41,15 +42,15 @@ const SCHEMA_BYTES: &str = "SELECT sum(pg_total_relation_size(oid))::bigint FROM
      WHERE relnamespace = 'tercet'::regnamespace AND relkind = 'r'";
 
 /// Returns a value that PostgreSQL cannot compress.
-fn noise(len: usize) -> String {
+pub(super) fn noise(len: usize) -> String {
     (0..len).map(|_| char::from(rand::random_range(b'!'..=b'~'))).collect()
 }
 
 /// Commits rows once the allowance has been told of all earlier ones, so that the outcome does not depend on timing.
 async fn commit_measured(store: &PostgresStore, batch: CommitBatch) -> CommitOutcome {
     let session = store.session().unwrap();
-    let sizes = limit::measure(&session, BYTES_MAX_MIN).await.unwrap();
-    session.monitor.with_allowance(|allowance| allowance.see(sizes));
+    let sizes = limit::measure(&session).await.unwrap();
+    session.monitor.change_allowance(|allowance, _| allowance.see(sizes));
     store.commit(batch).await
 }
 
@@ -145,23 +146,25 @@ async fn dead_rows_beside_a_long_transaction_stay_within_the_limit() {
             let rows = (0..500_000 / len).map(|key| row(&key.to_string(), seq, &value));
             commit_measured(&store, if is_logged { known(rows) } else { batch(rows) }).await
         };
-        let mut commits_while_short = 0;
+        let limit = || store.usage().limit.unwrap();
+        let mut commits_while_held = 0;
         let refused = loop {
             match overwrite().await {
                 CommitOutcome::Committed { .. } => {
-                    commits_while_short += u32::from(store.usage().is_short_of_disk)
+                    commits_while_held += u32::from(limit().held != HeldWrites::None)
                 }
                 outcome => break outcome,
             }
         };
         assert!(matches!(refused, CommitOutcome::Aborted(StoreError::DiskFull(_))), "{refused:?}");
-        assert!(commits_while_short > 10, "deletions have a reserve");
-        assert!(store.usage().is_at_limit);
+        assert!(commits_while_held > 10, "deletions have a reserve");
+        until("the snapshot is known to last", async || limit().refused() == HeldWrites::All).await;
         assert!(number(&admin, SCHEMA_BYTES).await <= BYTES_MAX_MIN.cast_signed());
         assert!(read_one(&store, "0").await.is_some() && store.probe_commit().await.is_ok());
 
         drop(dump);
-        until("the data may grow", async || !store.usage().is_short_of_disk).await;
+        until("the data may grow", async || limit().held == HeldWrites::None).await;
+        assert!(!store.usage().is_short_of_disk);
         assert!(matches!(overwrite().await, CommitOutcome::Committed { .. }));
     }
 }

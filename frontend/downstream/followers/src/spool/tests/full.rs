@@ -1,10 +1,9 @@
 //! A second site whose disks are full. Each test does what the site's error advises.
 
 use std::ops::Range;
-use std::sync::atomic::Ordering;
 
 use tercet_common::Row;
-use tercet_maxmemory::size_limit::ShortDisk;
+use tercet_hub::disks::{DiskState, ShortDisk};
 
 use super::*;
 
@@ -61,14 +60,13 @@ impl Shape {
 impl Cluster {
     /// Makes the disks short of space, with this share of their reserve left.
     fn fill_disks(&self, share: f64) {
-        let (limit, reserve_bytes) = (self.coordinator.hub().size_limit(), 32 * UNIT_BYTES as u64);
-        *limit.tightest_disk.lock() =
-            ShortDisk { free_bytes: (reserve_bytes as f64 * share) as u64, reserve_bytes };
-        limit.are_disks_short.store(true, Ordering::Relaxed);
+        let reserve_bytes = 32 * UNIT_BYTES as u64;
+        let tightest = ShortDisk { free_bytes: (reserve_bytes as f64 * share) as u64, reserve_bytes };
+        self.coordinator.hub().set_disks(DiskState { is_short: true, tightest, limit: None });
     }
 
     fn add_space(&self) {
-        self.coordinator.hub().size_limit().are_disks_short.store(false, Ordering::Relaxed);
+        self.coordinator.hub().set_disks(DiskState::default());
     }
 }
 

@@ -49,6 +49,7 @@ pub(super) fn report<'a>(
             Job::Repair if !lacks_worker => {
                 MISSING_REPLICA_URGENCY.min(shard.repairs.len() as f64 / repair::KEYS_MAX as f64)
             }
+            Job::Collection if shard.context.holds_writes() => 1.0,
             Job::Collection => shard.healing.deletions.collection_urgency(),
             _ if is_in_the_way => IN_THE_WAY_URGENCY,
             _ => 0.0,

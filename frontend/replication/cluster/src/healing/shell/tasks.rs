@@ -250,7 +250,11 @@ impl Tasks {
 
     fn schedule_collections(&mut self) {
         let (now, deletions) = (self.now(), &self.shard.healing.deletions);
-        let due = deletions.with_tombstones(Tombstones::due);
+        // The tombstones that usually wait take a sixth of the smallest `database-bytes-max`.
+        let due = match self.shard.context.holds_writes() {
+            true => deletions.with_tombstones(Tombstones::all_due),
+            false => deletions.with_tombstones(Tombstones::due),
+        };
         due.into_iter().for_each(|partition| self.schedule.collect(partition, now));
         let (shard, peers) = (&self.shard, TaskPeers::new(&self.shard, None));
         self.schedule.hold_collections(|id| peers.stable(id).is_some_and(|group| peers.is_behind(&group)));

@@ -4,7 +4,6 @@ mod kept;
 mod parameters;
 mod syntax;
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -226,7 +225,7 @@ fn failed(parameter: &Parameter, reason: &str) -> CommandError {
 fn reset_stat(context: &mut SessionContext<'_>, _: Args) -> Result<Pending, CommandError> {
     context.gateway.stats.clear();
     context.gateway.users.log().clear_totals();
-    context.gateway.hub().size_limit().evicted_keys.store(0, Ordering::Relaxed);
+    context.gateway.hub().size_limit().take_evicted_keys();
     Ok(Pending::Ready(Reply::OK))
 }
 

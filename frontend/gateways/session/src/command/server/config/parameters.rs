@@ -200,9 +200,9 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     ),
     live(
         "maxmemory-samples",
-        |g| g.hub().size_limit().samples.load(Relaxed).to_string(),
+        |g| g.hub().size_limit().samples().to_string(),
         SMALL_COUNT,
-        |g, value| g.hub().size_limit().samples.store(parsed(value), Relaxed),
+        |g, value| g.hub().size_limit().set_samples(parsed(value)),
     ),
     remembered("min-replicas-max-lag", "10", COUNT),
     pinned(

@@ -146,8 +146,8 @@ fn clients(facts: &Facts<'_>, out: &mut String) {
 
 fn memory(facts: &Facts<'_>, out: &mut String) {
     let resident = process::resident_bytes();
-    let limit = facts.gateway.hub().size_limit();
-    let (limited, settings) = (limit.size().map(i64::cast_unsigned), limit.settings());
+    let hub = facts.gateway.hub();
+    let (limited, settings) = (hub.limited_bytes(), hub.size_limit().settings());
     // Tools compare this with `maxmemory`. Without a limit they get the frontend's own memory.
     let used = limited.unwrap_or(resident);
     size(out, "used_memory", used);
@@ -163,7 +163,7 @@ fn memory(facts: &Facts<'_>, out: &mut String) {
     let (scripts, script_bytes) = facts.gateway.scripting.scripts().cached_len_and_bytes();
     field(out, "used_memory_scripts_eval", script_bytes);
     field(out, "number_of_cached_scripts", scripts);
-    size(out, "maxmemory", settings.bytes_max.cast_unsigned());
+    size(out, "maxmemory", settings.effective_max().cast_unsigned());
     field(out, "maxmemory_policy", settings.policy);
     field(out, "mem_fragmentation_ratio", format_args!("{:.2}", ratio(resident, used)));
     field(out, "mem_fragmentation_bytes", i128::from(resident) - i128::from(used));
@@ -243,7 +243,7 @@ fn stats(facts: &Facts<'_>, out: &mut String) {
     field(out, "instantaneous_output_kbps", format_args!("{:.2}", rates.bytes_out / 1024.0));
     field(out, "rejected_connections", load(&stats.connections_rejected));
     field(out, "expired_keys", facts.status.expired_keys);
-    field(out, "evicted_keys", load(&facts.gateway.hub().size_limit().evicted_keys));
+    field(out, "evicted_keys", facts.gateway.hub().size_limit().evicted_keys());
     field(out, "keyspace_hits", load(&stats.hits));
     field(out, "keyspace_misses", load(&stats.misses));
     let (channels, tracking) = (facts.gateway.hub().channels(), facts.gateway.hub().tracking().totals());
