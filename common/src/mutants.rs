@@ -349,6 +349,14 @@ mutants! {
     LifeOutlivesLock => "life-outlives-lock",
     /// A process finds a loss only while its database has fewer commits than it had seen.
     LossOvertaken => "loss-overtaken",
+    /// A store whose databases have all left their homes goes on as the original.
+    CopyUnnoticed => "copy-unnoticed",
+    /// A store on other servers writes to its places without waiting to see whether the original still runs.
+    OriginalUnawaited => "original-unawaited",
+    /// A change feed resumes although its cursor has seen commits that are lost.
+    FeedPastRestore => "feed-past-restore",
+    /// A cluster of one worker is served although the other listed workers have not answered.
+    LoneWorkerBelieved => "lone-worker-believed",
     /// A standby's mirror of an index is searched as it is.
     MirrorAsIs => "mirror-as-is",
     /// A mirror gets a bookmark although it lacks documents or changes.

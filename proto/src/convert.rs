@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tercet_common::clock::ClockError;
 use tercet_common::damage::Flaw;
-use tercet_common::home::Home;
+use tercet_common::home::{Address, Home};
 use tercet_common::key::KeyTooLong;
 use tercet_common::message::{LeaseRequest, Promises, ReplicaVersion};
 use tercet_common::worker_id::InvalidWorkerId;
@@ -65,16 +65,31 @@ pub fn partition_from_wire(id: u32) -> Result<PartitionId, WireError> {
 }
 
 impl From<Home> for v1::DatabaseHome {
-    fn from(Home { system, database, table, first_transaction, major_version, is_known_copy }: Home) -> Self {
-        Self { system, database, table, first_transaction, major_version, is_known_copy }
+    fn from(home: Home) -> Self {
+        let Home { system, database, table, first_transaction, major_version, address, is_known_copy } = home;
+        let Address { url, port, ip, directory } = address;
+        Self {
+            system,
+            database,
+            table,
+            first_transaction,
+            major_version,
+            is_known_copy,
+            url,
+            port,
+            ip,
+            directory,
+        }
     }
 }
 
 impl From<v1::DatabaseHome> for Home {
     fn from(wire: v1::DatabaseHome) -> Self {
-        let v1::DatabaseHome { system, database, table, first_transaction, major_version, is_known_copy } =
-            wire;
-        Self { system, database, table, first_transaction, major_version, is_known_copy }
+        let v1::DatabaseHome {
+            system, database, table, first_transaction, major_version, is_known_copy, ..
+        } = wire;
+        let address = Address { url: wire.url, port: wire.port, ip: wire.ip, directory: wire.directory };
+        Self { system, database, table, first_transaction, major_version, address, is_known_copy }
     }
 }
 

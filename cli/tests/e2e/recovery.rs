@@ -219,6 +219,42 @@ async fn the_walk_throughs_bring_the_keys_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: starts a cluster of its own"]
+async fn a_copy_of_a_stopped_cluster_leaves_the_archive_to_its_original() {
+    let (archive, home) = (directory(), directory());
+    let url = archive.path().to_str().unwrap();
+    let [production, staging] = ["production", "staging"].map(|name| home.path().join(name));
+    let start = async |dir: &Path| Cluster::start_in(dir, &["--workers", "3", "--archive", url]).await;
+    let identity = async |cluster: &Cluster| cluster.status().await.unwrap().identity;
+    std::fs::create_dir(&production).unwrap();
+
+    let original = start(&production).await;
+    original.client().await.command("SET order paid").await;
+    eventually("there is a base", async || json(&["archive", "status", url]).await).await;
+    let own = identity(&original).await;
+    original.stop().await;
+    copy(&production, &staging);
+    let archived = files(archive.path()).unwrap();
+
+    let copy = start(&staging).await;
+    assert_eq!(copy.client().await.command("GETDEL order").await.expect_text(), "paid");
+    copy.wait_for_status("it is refused", |it| it.conditions().iter().any(|it| it.name == "NotTheOriginal"))
+        .await;
+    assert_ne!(identity(&copy).await, own);
+    copy.stop().await;
+    assert!(files(archive.path()).unwrap() == archived);
+
+    let original = start(&production).await;
+    assert_eq!(identity(&original).await, own);
+    original.client().await.command("SET later v").await;
+    eventually("the write is archived", async || {
+        json(&["archive", "history", url, "later"]).await.filter(|events| !events.is_empty())
+    })
+    .await;
+    assert_eq!(json(&["archive", "status", url]).await.unwrap()[0]["gaps"], serde_json::json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
 async fn no_cluster_is_founded_over_rows_without_records_and_recover_saves_them() {
     const FORGET: &str = "TRUNCATE tercet.identity, tercet.partition, tercet.witness, tercet.peer_position";
     let machines = Machines::new(Cluster::start(&["--workers", "3"]).await).unwrap();

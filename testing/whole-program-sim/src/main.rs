@@ -37,7 +37,7 @@ use crate::remedies::Remedy;
 use crate::scenario::Choices;
 use crate::shards::ShardStory;
 use crate::sites::plan::Story;
-use crate::sole::{Clue, Scene};
+use crate::sole::Scene;
 
 /// The most seconds of processor time that one seed may take. A seed that takes more is assumed to be in a loop, and
 /// its process is ended.
@@ -86,9 +86,6 @@ struct Arguments {
     /// Give every seed of `--serve` only this kind of scene
     #[arg(long, value_name = "SCENE", requires = "serve")]
     scene: Option<Scene>,
-    /// Keep this clue to a copy or a restore from `--serve`, to see whether a seed notices
-    #[arg(long, value_name = "CLUE", requires = "serve")]
-    withhold: Option<Clue>,
     /// Break this rule of docs/protocol.md, to see whether a seed notices
     #[arg(long, value_name = "NAME", value_parser = mutant_named)]
     mutant: Option<Mutant>,
@@ -123,7 +120,6 @@ impl Arguments {
             large_values: self.large_values,
             serve,
             scene: self.scene,
-            withheld: self.withhold,
         }
     }
 }
@@ -195,7 +191,6 @@ fn run_in_child(seed: u64, arguments: &Arguments) -> Vec<String> {
     child.args(option("remedy", arguments.remedy));
     child.args(option("shards", arguments.shards));
     child.args(option("scene", arguments.scene));
-    child.args(option("withhold", arguments.withhold));
     child.args(arguments.large_values.then_some("--large-values"));
     child.args(arguments.serve.then_some("--serve"));
     child.args(arguments.mutant.map(|mutant| format!("--mutant={}", mutant.name())));

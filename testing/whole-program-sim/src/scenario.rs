@@ -18,7 +18,7 @@ use crate::os::random::{chance, millis, pick, within};
 use crate::remedies::Remedy;
 use crate::shards::ShardStory;
 use crate::sites::plan::{Layout, Plan, Story};
-use crate::sole::{Clue, Scene};
+use crate::sole::Scene;
 
 const CLUSTER_SECRET: &str = "simulated";
 const VIRTUAL_NODES: u32 = 8;
@@ -34,7 +34,6 @@ pub(crate) struct Choices {
     pub(crate) large_values: bool,
     pub(crate) serve: bool,
     pub(crate) scene: Option<Scene>,
-    pub(crate) withheld: Option<Clue>,
 }
 
 /// The cluster, settings, faults and clients of one seed.
@@ -76,8 +75,6 @@ pub(crate) struct Scenario {
     pub(crate) has_follower: bool,
     /// Whether the seed runs `tercet serve`.
     pub(crate) has_one_database: bool,
-    /// The clue that is kept from `tercet serve`, to see whether a check fails.
-    pub(crate) withheld: Option<Clue>,
     /// Whether the store has an archive. A cluster has one only with large values and without operators' mistakes.
     /// `tercet serve` then has a `snapshot-dir` too.
     pub(crate) has_archive: bool,
@@ -222,7 +219,6 @@ impl Scenario {
             scarcity: is_scarce.then(Scarcity::draw),
             has_follower,
             has_one_database: false,
-            withheld: choices.withheld,
             has_archive: read_large_values && !has_mistakes && chance(0.75),
             sites,
             faults,

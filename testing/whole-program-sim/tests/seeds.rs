@@ -12,19 +12,15 @@ fn simulate(arguments: &[&str]) -> (String, bool) {
     (String::from_utf8_lossy(&output.stdout).into(), output.status.success())
 }
 
-/// Asserts that one of the first 1,000 seeds fails with the arguments in `breakage`, and passes without them. A seed takes
-/// another course in another build, so no single one can be named. Returns the report of the failure.
-fn assert_fails_with(breakage: &[&str], options: &[&str]) -> String {
-    let run = |seed: u32, more: &[&str]| simulate(&[&["--seed", &seed.to_string()], options, more].concat());
-    let mut runs = (0..1_000).map(|seed| (seed, run(seed, breakage)));
-    let failed = runs.find(|(_, (_, has_passed))| !has_passed);
-    let (seed, (report, _)) = failed.unwrap_or_else(|| panic!("no seed notices {breakage:?}"));
-    assert!(run(seed, &[]).1, "seed {seed} fails even without {breakage:?}");
-    report
-}
-
+/// Asserts that one of the first 1,000 seeds fails with the mutant, and passes without it. A seed takes another course
+/// in another build, so no single one can be named. Returns the report of the failure.
 fn assert_is_noticed(mutant: &str, options: &[&str]) -> String {
-    assert_fails_with(&["--mutant", mutant], options)
+    let run = |seed: u32, more: &[&str]| simulate(&[&["--seed", &seed.to_string()], options, more].concat());
+    let mut runs = (0..1_000).map(|seed| (seed, run(seed, &["--mutant", mutant])));
+    let failed = runs.find(|(_, (_, has_passed))| !has_passed);
+    let (seed, (report, _)) = failed.unwrap_or_else(|| panic!("no seed notices {mutant}"));
+    assert!(run(seed, &[]).1, "seed {seed} fails even without {mutant}");
+    report
 }
 
 #[test]
@@ -127,15 +123,14 @@ fn long_every_mutant_of_one_database_is_caught() {
 
 #[test]
 #[ignore = "long: takes minutes"]
-fn long_the_checks_of_copies_and_restores_fail_without_their_clues() {
-    for (clue, scene, violation) in [
-        ("home", "copy", "Copy"),
-        ("server", "copy", "Copy"),
-        ("boot", "restore", "Feed"),
-        ("loss", "rollback", "Loss"),
+fn long_every_mutant_of_copies_and_restores_is_caught() {
+    for (mutant, scene, violation) in [
+        ("copy-unnoticed", "copy", "violation Copy"),
+        ("original-unawaited", "copy", "violation Copy"),
+        ("feed-past-restore", "restore", "violation Feed"),
     ] {
-        let report = assert_fails_with(&["--withhold", clue], &["--serve", "--scene", scene]);
-        assert!(report.contains(&format!("violation {violation}")), "{clue}: {report}");
+        let report = assert_is_noticed(mutant, &["--serve", "--scene", scene]);
+        assert!(report.contains(violation), "{mutant}: {report}");
     }
 }
 

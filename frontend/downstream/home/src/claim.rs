@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tercet_common::UnixMillis;
+use tercet_common::mutants::{self, Mutant};
 
 use crate::record::{RENEWAL_INTERVAL, Record, Renewal};
 
@@ -115,7 +116,7 @@ impl Claimant {
             Found::Claim(claim) => (claim.renewal.number < record.moved_at).then_some(claim.at),
         };
         let may_still_run = doubtful_since.is_some_and(|at| is_within(interval + LATENESS_MAX, at, self.now));
-        if may_still_run { Err(Denial::Undecided) } else { Ok(()) }
+        if may_still_run && !mutants::on(Mutant::OriginalUnawaited) { Err(Denial::Undecided) } else { Ok(()) }
     }
 
     /// Returns the refusal of a place in which this was found.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tercet_common::home::{Boot, Home};
+use tercet_common::mutants::{self, Mutant};
 
 /// The interval at which a store that has an archive or a `snapshot-dir` stores a renewal.
 pub const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
@@ -108,7 +109,7 @@ impl Record {
         mut random: impl FnMut() -> u64,
     ) -> bool {
         let is_recovered = self.is_recovered(ring);
-        let is_copy = !is_recovered && self.is_elsewhere(sightings);
+        let is_copy = !is_recovered && self.is_elsewhere(sightings) && !mutants::on(Mutant::CopyUnnoticed);
         if is_recovered || is_copy {
             self.original = is_copy.then_some(self.identity);
             self.identity = ring.filter(|_| is_recovered).unwrap_or_else(|| random().max(1));
@@ -139,7 +140,10 @@ impl Record {
         if let ([], [only]) = (&self.databases[..], sightings) {
             return only.home.is_some_and(|home| home.is_known_copy);
         }
-        self.have_all_changed(sightings, |known, seen| Some(!seen.home?.continues(&known.home?)))
+        self.have_all_changed(sightings, |known, seen| {
+            let (now, then) = (seen.home?, known.home?);
+            Some(!now.continues(&then) || now.is_redirected_from(&then) && seen.server != known.server)
+        })
     }
 
     fn is_on_other_servers(&self, sightings: &[Sighting]) -> bool {

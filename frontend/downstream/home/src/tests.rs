@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tercet_common::UnixMillis;
-use tercet_common::home::{Boot, Home};
+use tercet_common::home::{Address, Boot, Home};
+use tercet_common::mutants::{Mutant, fails_without};
 
 use super::*;
 
@@ -66,6 +67,19 @@ impl Store {
         other.started()
     }
 
+    /// Returns the store as it looks to workers that were given other servers' addresses.
+    fn redirected(&self) -> Self {
+        let mut other = self.clone();
+        for home in other.databases.iter_mut().flat_map(|it| &mut it.home) {
+            home.address = Address { url: random(), port: home.address.port + 1, ..home.address };
+        }
+        other
+    }
+
+    fn cloned_to_other_addresses(&self) -> Self {
+        self.redirected().on_other_servers()
+    }
+
     fn dumped(&self) -> Self {
         Self { databases: self.databases.iter().map(|it| sighting(&it.uuid)).collect(), ..self.clone() }
             .started()
@@ -107,10 +121,11 @@ impl Store {
 }
 
 #[test]
-fn a_logical_copy_takes_a_new_identity_and_is_refused_although_the_original_has_stopped() {
-    for databases in [1, 3] {
+fn a_copy_elsewhere_takes_a_new_identity_and_is_refused_although_the_original_has_stopped() {
+    let copies = [Store::dumped, Store::cloned_to_other_addresses];
+    for (databases, copy_of) in copies.into_iter().flat_map(|copy_of| [(1, copy_of), (3, copy_of)]) {
         let (original, mut place) = Store::with_place(databases);
-        let mut copy = original.dumped();
+        let mut copy = copy_of(&original);
         assert!(copy.record.identity().is_some() && copy.record.identity() != RING);
         copy.run(&mut place, 100).unwrap_err();
         copy.on_other_servers().refused(&place);
@@ -141,8 +156,10 @@ fn a_physical_clone_never_writes_once_the_original_has_run_on() {
 
 #[test]
 fn the_original_keeps_its_identity_and_its_place() {
-    let events: [fn(&Store) -> Store; 5] = [
+    let events: [fn(&Store) -> Store; 6] = [
         |store| store.clone().started(),
+        // The same run of a server is reached in another way.
+        |store| store.redirected().started(),
         Store::on_other_servers,
         // The store grows, or gets a new worker.
         |store| {
@@ -188,7 +205,7 @@ fn a_failover_may_lose_one_renewal() {
 
 #[test]
 fn a_store_that_replaces_its_original_locks_it_out_and_takes_its_identity() {
-    for copy_of in [Store::dumped, Store::on_other_servers] {
+    for copy_of in [Store::dumped, Store::on_other_servers, Store::cloned_to_other_addresses] {
         let (mut original, mut place) = Store::with_place(1);
         let copy = copy_of(&original);
         original.run(&mut place, 2).unwrap();
@@ -265,6 +282,18 @@ fn the_data_of_an_earlier_release_is_the_original_unless_it_is_known_to_be_a_cop
 }
 
 #[test]
+fn a_broken_rule_is_noticed() {
+    assert!(fails_without(
+        Mutant::CopyUnnoticed,
+        a_copy_elsewhere_takes_a_new_identity_and_is_refused_although_the_original_has_stopped
+    ));
+    assert!(fails_without(
+        Mutant::OriginalUnawaited,
+        a_physical_clone_never_writes_once_the_original_has_run_on
+    ));
+}
+
+#[test]
 fn the_record_stays_small() {
     let (mut store, _) = Store::with_place(3);
     for generation in 0..200 {
@@ -282,7 +311,8 @@ fn the_record_and_a_claim_keep_their_stored_forms() {
     let stored = concat!(
         r#"{"origin":1,"ring":1,"identity":2,"original":1,"code":3,"order":4,"renewals":[{"tenure":5,"number":6}],"#,
         r#""own_from":6,"moved_at":1,"databases":[{"uuid":"u","home":{"system":7,"database":8,"table":9,"#,
-        r#""first_transaction":10,"major_version":18},"server":11,"boots":[[12,13]]}]}"#,
+        r#""first_transaction":10,"major_version":18,"address":{"url":15,"port":16,"ip":17,"directory":null}},"#,
+        r#""server":11,"boots":[[12,13]]}]}"#,
     );
     let record: Record = serde_json::from_str(stored).unwrap();
     assert_eq!(serde_json::to_string(&record).unwrap(), stored);

@@ -14,7 +14,6 @@ use super::recovery::RECOVERY_TIME;
 use crate::os::random::within;
 use crate::os::{clock, network};
 use crate::run::{Run, Violation};
-use crate::sole::Clue;
 use crate::trace::note;
 
 /// How long one connection waits for a checkpoint.
@@ -42,10 +41,6 @@ impl Consumer {
 
     /// Follows the feed until it has given exactly the keys that exist, and reports a violation if it never does.
     pub(crate) async fn catch_up(&mut self) {
-        if self.run.scenario.withheld == Some(Clue::Boot) {
-            // A cursor has the ring's epoch and the position in the only journal, and then the boot.
-            self.mirror.last_id = Vec::from_iter(self.mirror.last_id.split('.').take(2)).join(".");
-        }
         let (deadline, resumed_at) = (Instant::now() + RECOVERY_TIME, self.mirror.last_id.clone());
         let mut stored = None;
         while Instant::now() < deadline {

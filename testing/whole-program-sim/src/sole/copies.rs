@@ -1,8 +1,8 @@
 //! The scene in which a dump or a physical clone of the database is served beside the original.
 //!
 //! The copy may serve or refuse. The [world](crate::world) checks after each of its steps that it has changed neither the
-//! archive nor `snapshot-dir`, and the original's archive must go on afterwards. A dump must also get an identity of
-//! its own.
+//! archive nor `snapshot-dir`, and the original's archive must go on afterwards. A copy in another home must also get
+//! an identity of its own.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use serde_json::Value;
 use tercet_config::Config;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::database::Method;
+use super::database::Method::{Branch, DumpBeside, DumpElsewhere, MachineClone};
 use super::{Server, Stage};
 use crate::clients::connection::call_once;
 use crate::clients::recovery::{RECOVERY_TIME, retry};
@@ -52,8 +52,7 @@ impl Stage {
         self.use_places(holder).await?;
         let (process, server) = run.scenario.copy_machines().expect("`tercet serve` has them");
         let identity = retry(Instant::now() + RECOVERY_TIME, || identity_at(holder)).await?;
-        let method =
-            pick(&[Method::DumpBeside, Method::DumpElsewhere, Method::PhysicalClone, Method::PhysicalClone]);
+        let method = pick(&[DumpBeside, DumpElsewhere, Branch, MachineClone, MachineClone]);
         let database = Arc::new(self.database.copy(method, server, &format!("copy{}", run.unique())));
         let places = pick(&[Places::Same, Places::Same, Places::LeftOut, Places::ArchiveOff]);
         note!("FAULT a copy of the database is made by {method:?}, and served with the places {places:?}");
@@ -64,13 +63,13 @@ impl Stage {
             run.act(machine, Action::Start);
         }
         if timeout(COPY_TIMEOUT, self.write_at(process)).await.is_ok() {
-            if method != Method::PhysicalClone && identity_at(process).await == Ok(identity) {
+            if method != MachineClone && identity_at(process).await == Ok(identity) {
                 run.report(Violation::Copy, format!("a copy by {method:?} has the original's identity"));
             }
             for command in ["FLUSHALL", "SET fixture 1", "SAVE"] {
                 _ = timeout(COPY_TIMEOUT, call_once(run.clone(), process, command.to_owned())).await;
             }
-            // A physical clone waits for 8 s before it decides.
+            // The clone of a machine waits for 8 s before it decides.
             sleep(millis(2_000.0, 16_000.0)).await;
         }
         // A process that stops in order uploads the rest of its log.

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tercet_common::home::Home;
+use tercet_common::home::{Address, Home};
 use tercet_os::net::{TcpListener, TcpStream};
 use tercet_worker::store::{Flaw, SILENCE_MAX, StoreError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -18,7 +18,6 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::Clue;
 use super::notices::Notices;
 use crate::disk::Disk;
 use crate::os::network::{self, ip};
@@ -44,7 +43,6 @@ pub(crate) struct Database {
     pub(super) machine: usize,
     pub(super) disk: Disk,
     pub(super) state: Mutex<State>,
-    withheld: Option<Clue>,
     commit_millis_max: u64,
     /// The statements that have been sent and have not run, by number.
     statements: Mutex<BTreeMap<u64, Statement>>,
@@ -76,8 +74,10 @@ pub(super) enum Method {
     DumpBeside,
     /// A dump is loaded into another system, which happens to give out the same OIDs.
     DumpElsewhere,
-    /// The server's files are copied, as by a snapshot or a branch, so the copy has the same home.
-    PhysicalClone,
+    /// The server's files are copied, as by a snapshot or a branch, and served at another address.
+    Branch,
+    /// The server is cloned with its machine, so the copy has the same home and the same address.
+    MachineClone,
 }
 
 impl Database {
@@ -87,7 +87,6 @@ impl Database {
             machine: scenario.worker_machines().start,
             disk: disk.clone(),
             state: Mutex::new(State::new(home, Notices::default())),
-            withheld: scenario.withheld,
             commit_millis_max: scenario.commit_millis_max,
             statements: Mutex::default(),
             last_statement: AtomicU64::new(0),
@@ -101,22 +100,19 @@ impl Database {
         let home = match method {
             Method::DumpBeside => Home { database: 2, table: reloaded.table + 1, ..reloaded },
             Method::DumpElsewhere => Home { system: Some(2), ..reloaded },
-            Method::PhysicalClone => state.home,
+            Method::Branch => {
+                Home { address: Address { url: 1, port: 1, ..state.home.address }, ..state.home }
+            }
+            Method::MachineClone => state.home,
         };
         Self {
             machine,
             disk: self.disk.copy(name),
             state: Mutex::new(State::new(home, state.notices.clone())),
-            withheld: self.withheld,
             commit_millis_max: self.commit_millis_max,
             statements: Mutex::default(),
             last_statement: AtomicU64::new(0),
         }
-    }
-
-    /// Whether the processes get to know this clue.
-    pub(super) fn tells(&self, clue: Clue) -> bool {
-        self.withheld != Some(clue)
     }
 
     /// Returns the machine of the process that holds the lock.

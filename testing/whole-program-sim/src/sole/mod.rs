@@ -3,7 +3,6 @@
 //! The usual clients work at all processes. The faults come in *scenes*, each of which begins when all processes serve.
 //! Some have a single fault, so that its consequences can be timed. Others have several at once.
 
-mod clues;
 mod copies;
 mod database;
 mod faults;
@@ -26,7 +25,6 @@ use futures_util::future::{join_all, select_all};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-pub(crate) use self::clues::Clue;
 pub(crate) use self::database::Database;
 use self::faults::{Mishap, Outage};
 use self::restores::shows_loss;

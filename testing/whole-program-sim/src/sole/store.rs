@@ -23,7 +23,6 @@ use tercet_worker::store::{
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::Clue;
 use super::database::{Connection, Database, Role, unreachable};
 use crate::os::random::{millis, within};
 use crate::trace::note;
@@ -210,15 +209,15 @@ impl Store for RemoteStore {
         let session = self.session().ok();
         Usage {
             journal_seq: self.journal_seq.load(Ordering::Relaxed),
-            home: session.as_ref().map(|it| it.home).filter(|_| self.database.tells(Clue::Home)),
-            server: session.map(|it| it.server).filter(|_| self.database.tells(Clue::Server)),
+            home: session.as_ref().map(|it| it.home),
+            server: session.map(|it| it.server),
             ..Usage::default()
         }
     }
 
     fn symptoms(&self) -> Vec<Symptom> {
         let state = self.database.state.lock();
-        let loss = state.notices.loss(state.home).filter(|_| self.database.tells(Clue::Loss));
+        let loss = state.notices.loss(state.home);
         Vec::from_iter(loss.map(|cause| Symptom::new(Name::WritesLost, cause).of("data")))
     }
 

@@ -451,7 +451,7 @@ impl PostgresStore {
         };
         let data_directory = disk::data_directory(&control, target, timeout).await?;
         let server_fingerprint = within(timeout, tenancy.server.fingerprint(&control)).await?;
-        let home = within(timeout, home::read(&control)).await?;
+        let home = within(timeout, home::read(&control, &target.conninfo().endpoints)).await?;
 
         let (writers, readers) = Connections::pair(target, tenancy, &lost, &self.metrics)?;
         Ok(Arc::new(Session {

@@ -33,14 +33,19 @@ impl Server {
         let process: Option<i32> = client.query_one(FIRST_PROCESS, &[]).await?.get(0);
         let started = self.0.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
         let facts = format!("{started} {} {}", system.unwrap_or_default(), process.unwrap_or_default());
-        let hash = blake3::hash(facts.as_bytes());
-        Ok(u64::from_le_bytes(std::array::from_fn(|nth| hash.as_bytes()[nth])))
+        Ok(hash(&facts))
     }
 
     /// Whether this server answers the connection's reads.
     pub(super) async fn answers(self, client: &Client) -> Result<bool, Error> {
         Ok(self == Self(client.query_one("SELECT pg_catalog.pg_postmaster_start_time()", &[]).await?.get(0)))
     }
+}
+
+/// Returns a short hash that every release computes alike.
+pub(super) fn hash(text: &str) -> u64 {
+    let hash = blake3::hash(text.as_bytes());
+    u64::from_le_bytes(std::array::from_fn(|nth| hash.as_bytes()[nth]))
 }
 
 /// Reads the number that `initdb` has given the server, or returns `None` if a managed service keeps it from its users.

@@ -26,6 +26,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
+use tercet_common::mutants::{self, Mutant};
 use tercet_common::{Ballot, Key, KeyFilter, KeyHash, PartitionId, Row};
 use tercet_ring::quorum::majority;
 use tercet_ring::{Member, RingConfig};
@@ -145,7 +146,10 @@ impl Feed {
             self.cursor.renew_marks(&ring, present);
             return Ok(vec![Event::Checkpoint(self.cursor.clone())]);
         }
-        if self.is_resuming && self.has_seen_lost_commits(&ring).await? {
+        if self.is_resuming
+            && !mutants::on(Mutant::FeedPastRestore)
+            && self.has_seen_lost_commits(&ring).await?
+        {
             self.cursor = Cursor::default();
         }
         self.is_resuming = false;

@@ -293,6 +293,12 @@ async fn a_resumed_feed_is_reset_exactly_if_it_has_seen_commits_that_are_lost() 
     }
 }
 
+#[test]
+fn a_feed_that_resumes_past_a_restore_is_noticed() {
+    let test = a_resumed_feed_is_reset_exactly_if_it_has_seen_commits_that_are_lost;
+    assert!(mutants::fails_without(Mutant::FeedPastRestore, test));
+}
+
 #[tokio::test]
 async fn a_lost_value_that_an_event_has_shown_ahead_of_the_cursor_resets_the_feed() {
     let (workers, mut mirror) = (Workers::new(), Mirror::default());

@@ -105,7 +105,13 @@ impl HomeKeeper {
         }
         let (stored, ring) = (self.read().await, self.ring_identity());
         let mut record = stored.clone().unwrap_or_else(|| Record::new(ring, rand::random()));
-        record.arrive(ring, &self.sightings(), rand::random);
+        // With no database to compare, a copy would pass for the original.
+        let mut sightings = self.sightings();
+        while sightings.is_empty() {
+            sleep(RETRY_AFTER).await;
+            sightings = self.sightings();
+        }
+        record.arrive(ring, &sightings, rand::random);
         self.obey_setting(&mut record);
         self.update(&mut record, true);
         // A store whose disks are full must still serve, so that keys can be deleted.

@@ -77,6 +77,10 @@ impl HomeKeeper {
         let path = dir.to_owned();
         let read = spawn_blocking(move || read_claim(&path).map(|claim| (claim, has_snapshot(&path))));
         let (earlier, has_snapshot) = read.await.map_err(io::Error::other)??;
+        // If a script has emptied the directory, a copy must not get there before the owner's next renewal.
+        if let (None, Some(refusal)) = (&earlier, self.snapshot_dir_refusal()) {
+            return Ok(Err(Denial::Refused(refusal)));
+        }
         let found = match &earlier {
             Some(claim) => Found::Claim(claim),
             None if has_snapshot => Found::Unclaimed { renewed_at: None },

@@ -160,7 +160,8 @@ impl RingManager {
                     && theirs.voting_members().count() > 1
             });
         let is_recovered = config.identity.is_some_and(ClusterIdentity::is_recovered);
-        !is_outdated && (self.first.has_majority(agrees) || is_recovered && now >= self.waits.witness)
+        let may_give_up = is_recovered || mutants::on(Mutant::LoneWorkerBelieved);
+        !is_outdated && (self.first.has_majority(agrees) || may_give_up && now >= self.waits.witness)
     }
 
     /// Returns the decided configurations that the registered workers have stored, from which the cluster to serve is

@@ -409,4 +409,8 @@ fn mutants_are_noticed() {
         Mutant::DivergedWorkerBelieved,
         a_worker_from_a_copy_of_the_cluster_moves_no_partition_and_accuses_nobody
     ));
+    assert!(fails_without(
+        Mutant::LoneWorkerBelieved,
+        a_first_worker_from_before_the_growth_never_outvotes_the_others
+    ));
 }
