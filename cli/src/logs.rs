@@ -151,7 +151,7 @@ impl Position {
 /// these texts sort by time.
 fn time_of(line: &str) -> Option<String> {
     const SHAPE: &str = "0000-00-00 00:00:00.000";
-    let time = line.strip_prefix(r#"{"timestamp":""#).unwrap_or(line).get(..SHAPE.len())?.replace('T', " ");
+    let time = line.trim_prefix(r#"{"timestamp":""#).get(..SHAPE.len())?.replace('T', " ");
     let fits = |(byte, wanted): (u8, u8)| byte == wanted || wanted == b'0' && byte.is_ascii_digit();
     time.bytes().zip(SHAPE.bytes()).all(fits).then_some(time)
 }

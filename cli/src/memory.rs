@@ -173,7 +173,7 @@ mod tests {
         watch_with(headroom.clone(), Pages::Huge, measure, release).unwrap();
         begun.recv().unwrap();
         SIZE.store(99, SeqCst);
-        let deadline = Instant::now() + Duration::from_secs(60);
+        let deadline = Instant::now() + Duration::from_mins(1);
         while headroom.resident() != 99 {
             assert!(Instant::now() < deadline, "the measurements wait for the release");
             std::thread::yield_now();

@@ -53,7 +53,7 @@ impl Progress {
     /// Shows a ring change's progress: as a bar on a terminal, otherwise as a line per advance.
     pub(crate) fn change(&self, change: &ChangeStatus) {
         let text = format!("{}: {} of {} partitions copied", change.what, change.copied, change.copies);
-        let obstacle = change.obstacle().map(|obstacle| format!("; {obstacle}")).unwrap_or_default();
+        let obstacle = change.obstacle().map_or_default(|obstacle| format!("; {obstacle}"));
         self.advance(text + &obstacle, change.copied, change.copies);
     }
 

@@ -71,7 +71,7 @@ pub(crate) fn worker(RoleArgs { flags, exit_with_parent, .. }: WorkerArgs) -> an
     check_limit(plan, exit_with_parent)?;
     run("worker", &process, exit_with_parent, async move |metrics, shutdown| {
         tracing::info!("{sizes}");
-        keep_to(plan, plan.map(|plan| Headroom::new(plan.ceiling())).unwrap_or_default(), Pages::Huge)?;
+        keep_to(plan, plan.map_or_default(|plan| Headroom::new(plan.ceiling())), Pages::Huge)?;
         let store = Arc::new(PostgresStore::new(&config)?);
         Ok(tercet_worker::run(config, store, metrics, shutdown).await?)
     })

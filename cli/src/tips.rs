@@ -6,7 +6,7 @@ use crate::settings::{local, spelling, variable};
 
 /// Adds a tip if one applies. `words` are the arguments after the program's name.
 pub(crate) fn add(mut error: Error, tercet: &clap::Command, words: &[String]) -> Error {
-    let typed = error.get(ContextKind::InvalidArg).map(ToString::to_string).unwrap_or_default();
+    let typed = error.get(ContextKind::InvalidArg).map_or_default(ToString::to_string);
     let subcommands = words.iter().map_while(|word| (!word.starts_with('-')).then_some(word));
     let command = subcommands.fold(tercet, |command, word| command.find_subcommand(word).unwrap_or(command));
     if error.kind() == ErrorKind::UnknownArgument

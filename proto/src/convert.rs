@@ -522,7 +522,7 @@ impl From<&RingConfig> for v1::RingConfiguration {
         let assignment = |a: &Assignment| v1::RingAssignment {
             epoch: a.epoch.0,
             replicas: indexes(&a.replicas),
-            next: a.next.as_ref().map(indexes).unwrap_or_default(),
+            next: a.next.as_ref().map_or_default(indexes),
         };
         let mut wire = Self {
             cluster_id: config.cluster_id.clone(),

@@ -39,7 +39,7 @@ fn hashes_from_wire(bytes: &[u8], len_max: usize) -> Result<Vec<KeyHash>> {
 }
 
 fn place_to_wire(hash: Option<KeyHash>) -> Bytes {
-    hash.map(|hash| Bytes::copy_from_slice(&hash.0)).unwrap_or_default()
+    hash.map_or_default(|hash| Bytes::copy_from_slice(&hash.0))
 }
 
 fn place_from_wire(bytes: &[u8]) -> Result<Option<KeyHash>> {

@@ -4,6 +4,7 @@
 // Clippy does not count the helpers of tests as tests, but they may unwrap too.
 #![allow(clippy::unwrap_used)]
 
+use std::assert_matches;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -265,7 +266,7 @@ fn malformed_requests_are_refused_and_keep_their_id() {
     assert_eq!(put(|row| row.data_type = 512), WireError::Database(0), "flagged, and has no number");
     let unknown = |row: &mut v1::Row| (row.data_type, row.database) = (513, 65_536 + 1);
     assert_eq!(put(unknown), WireError::Database(65_537), "not cut to 16 bits");
-    assert!(matches!(put(|row| row.key = vec![0; KEY_BYTES_MAX + 1].into()), WireError::Key(_)));
+    assert_matches!(put(|row| row.key = vec![0; KEY_BYTES_MAX + 1].into()), WireError::Key(_));
     assert_eq!(
         put(|row| row.ballot = Some(v1::Ballot { seq: u64::MAX, ..Default::default() })),
         WireError::TooLarge
@@ -314,8 +315,8 @@ fn malformed_ring_configurations_are_refused() {
         };
         RingConfig::try_from(config).unwrap_err()
     };
-    assert!(matches!(error(vec![member("no spaces")]), WireError::WorkerId(_)));
-    assert!(matches!(error(vec![member("w1"), member("w1")]), WireError::Ring(RingError::Duplicate(_))));
+    assert_matches!(error(vec![member("no spaces")]), WireError::WorkerId(_));
+    assert_matches!(error(vec![member("w1"), member("w1")]), WireError::Ring(RingError::Duplicate(_)));
     assert_eq!(error(vec![]), RingError::Members(0).into());
     assert_eq!(error(vec![member("w"); MEMBERS_MAX + 1]), RingError::Members(MEMBERS_MAX + 1).into());
 }

@@ -282,5 +282,5 @@ fn each(
 }
 
 fn address_of(frontend: &Endpoint) -> String {
-    frontend.uri().authority().map(ToString::to_string).unwrap_or_default()
+    frontend.uri().authority().map_or_default(ToString::to_string)
 }

@@ -33,7 +33,7 @@ use crate::symptoms::Symptoms;
 use crate::{heartbeat, http};
 
 /// How long a database that cannot be reached is waited for at start.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
+const OPEN_TIMEOUT: Duration = Duration::from_mins(1);
 /// How long streams may take to get their last answers at shutdown.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
 const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;

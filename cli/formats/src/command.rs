@@ -91,6 +91,7 @@ pub(crate) fn is(word: &[u8], keyword: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::io::BufReader;
 
     use super::*;
@@ -124,6 +125,6 @@ mod tests {
     #[test]
     fn declared_sizes_are_not_allocated() {
         let command = format!("*{0}\r\n${0}\r\nab", isize::MAX);
-        assert!(matches!(read(&mut command.as_bytes()), Err(Error::CutOff)));
+        assert_matches!(read(&mut command.as_bytes()), Err(Error::CutOff));
     }
 }

@@ -68,7 +68,7 @@ fn contents(files: &[&[u8]]) -> String {
     let describe = |entry| match entry {
         Entry::Record(record) => {
             let value = record.value.string().unwrap_or("…".into());
-            let expiry = record.expires_at.map(|at| format!("@{}", at.0)).unwrap_or_default();
+            let expiry = record.expires_at.map_or_default(|at| format!("@{}", at.0));
             format!(
                 "{}:{}={}{expiry}",
                 record.database,

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::resource::{Resource, getrlimit};
+use tercet_admission::Budget;
 use tercet_config::Config;
 use tercet_frontend::{ClientListeners, Terms};
 use tercet_os::net::{TcpListener, TcpStream};
@@ -19,7 +20,6 @@ use tercet_os::owner;
 use tercet_resp::connection::GIVEN_UP;
 use tercet_resp::socket::{Socket, read_ahead_budget};
 use tercet_session::abandonment::{AcceptQueue, Pauses, StaleInput};
-use tercet_session::budget::Budget;
 use tercet_tls::{HANDSHAKE_RECORD, Tls};
 use tokio::io::{self, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Semaphore, watch};
@@ -40,7 +40,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const DRAIN_MAX: Duration = Duration::from_secs(2);
 /// The interval of the pulses by which a standby notices that it was paused.
 const PULSE_INTERVAL: Duration = Duration::from_millis(200);
-const KEEPALIVE: Duration = Duration::from_secs(60);
+const KEEPALIVE: Duration = Duration::from_mins(1);
 /// The most bytes of an HTTP request that are looked at. They hold the longest path that is answered here.
 const START_BYTES: usize = 16;
 /// The reasons for not being served. Clients get them before any login, so they name no host, role or database.

@@ -294,8 +294,7 @@ impl DataDir {
 
     /// The error for a second `tercet up` in this directory.
     pub fn in_use(&self) -> anyhow::Error {
-        let who =
-            self.running().map_or_else(String::new, |r| format!(" (process {}, RESP on {})", r.pid, r.resp));
+        let who = self.running().map_or_default(|r| format!(" (process {}, RESP on {})", r.pid, r.resp));
         anyhow::anyhow!(
             "another `tercet up` runs on {}{who}: use that cluster, stop it first, or start this one with another \
              --data-dir and other ports",

@@ -77,7 +77,7 @@ fn show(report: &mut Report, status: &ClusterStatus) {
     }
     for worker in status.workers.iter().filter(|worker| is_well(worker.id.as_str())) {
         let address = worker.address.as_ref().filter(|_| !worker.is_drained());
-        let place = address.map(|address| format!(" at {address}")).unwrap_or_default();
+        let place = address.map_or_default(|address| format!(" at {address}"));
         report.ok(worker.id.as_str(), format!("{}{place}", worker_state(worker)));
     }
     let cost = FailureCost::of(status);

@@ -51,7 +51,7 @@ use crate::up::databases::with_databases;
 /// The time limit for connecting to a database. It is long because a login may go through ssh, and a restored volume
 /// may have to fetch each block first.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-const STATEMENT_TIMEOUT: Duration = Duration::from_secs(600);
+const STATEMENT_TIMEOUT: Duration = Duration::from_mins(10);
 /// The number of partitions between two lines of progress when the output is not a terminal.
 const PROGRESS_STEP: usize = 256;
 

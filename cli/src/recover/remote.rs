@@ -87,7 +87,7 @@ impl RemoteArgs {
     }
 
     fn pod(&self, pod: &str) -> anyhow::Result<(TempDir, Source)> {
-        let namespace = self.namespace.as_ref().map(|name| format!("--namespace={name}")).unwrap_or_default();
+        let namespace = self.namespace.as_ref().map_or_default(|name| format!("--namespace={name}"));
         let kubectl = |words: String| {
             let line = format!("kubectl exec {namespace} --stdin --container=worker {pod} -- {words}");
             line.split_whitespace().map(str::to_owned).collect()

@@ -307,7 +307,7 @@ impl Findings {
             table.add_row([
                 worker.id.to_string(),
                 worker.last_ran.clone().unwrap_or_default(),
-                worker.configuration.map(|number| number.to_string()).unwrap_or_default(),
+                worker.configuration.map_or_default(|number| number.to_string()),
                 worker.state.to_owned(),
                 worker.partitions.to_string(),
                 worker.keys.to_string(),

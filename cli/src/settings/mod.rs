@@ -414,7 +414,7 @@ fn parse_toml(text: &str) -> Result<toml::Table, String> {
 
 /// Explains a key of the file that is not among the `known` settings.
 fn unknown_key(key: &str, value: &toml::Value, known: &[&str]) -> String {
-    let unprefixed = key.strip_prefix("TERCET_").unwrap_or(key);
+    let unprefixed = key.trim_prefix("TERCET_");
     let advice = if value.is_table() {
         ": the file has no sections, so write each setting at the top level".to_owned()
     } else if keys::<frontend::FrontendRole>().any(|other| other == key) {
@@ -422,9 +422,7 @@ fn unknown_key(key: &str, value: &toml::Value, known: &[&str]) -> String {
     } else if keys::<worker::WorkerRole>().any(|other| other == key) {
         " here: it is a setting of workers".to_owned()
     } else {
-        spelling::closest(unprefixed, known)
-            .map(|meant| format!(": did you mean `{meant}`?"))
-            .unwrap_or_default()
+        spelling::closest(unprefixed, known).map_or_default(|meant| format!(": did you mean `{meant}`?"))
     };
     format!("there is no setting `{key}`{advice}")
 }

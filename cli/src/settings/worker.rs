@@ -132,7 +132,7 @@ mod tests {
         for (i, pair) in other.iter().enumerate() {
             // Without `pair` the outcome differs, or the two that are required are missing.
             let rest: Vec<_> = other.iter().enumerate().filter(|(j, _)| *j != i).map(|(_, p)| *p).collect();
-            assert_ne!(parse(&rest).map(|c| format!("{c:?}")).unwrap_or_default(), text, "{pair:?}");
+            assert_ne!(parse(&rest).map_or_default(|c| format!("{c:?}")), text, "{pair:?}");
         }
     }
 

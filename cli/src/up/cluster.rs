@@ -38,7 +38,7 @@ use crate::settings::sizing::LocalMemory;
 use crate::settings::up::UnixArgs;
 
 /// How long a database may take to start. It may have to replay much of its log after a crash.
-const DATABASE_START: Duration = Duration::from_secs(300);
+const DATABASE_START: Duration = Duration::from_mins(5);
 const ROLE_START: Duration = Duration::from_secs(30);
 /// The signals that stop a database, each with its timeout. A fast shutdown writes a checkpoint; if that takes too
 /// long, the next start can replay the log instead.
@@ -53,7 +53,7 @@ const WAITING_REPORT_INTERVAL: Duration = Duration::from_secs(20);
 /// replaying its log.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The initial and maximum backoff between attempts to start a part.
-const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(1));
 
 /// Everything needed to create the parts.
 pub(super) struct Plan {

@@ -172,6 +172,7 @@ pub(crate) fn ask(socket: &Path, request: &Request) -> anyhow::Result<Answer> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
@@ -214,17 +215,11 @@ mod tests {
                     let path = path.clone();
                     tokio::task::spawn_blocking(move || ask(&path, &request).unwrap())
                 };
-                assert!(
-                    matches!(call(Request::List).await.unwrap(), Answer::Parts { parts } if parts.is_empty())
-                );
+                assert_matches!(call(Request::List).await.unwrap(), Answer::Parts { parts } if parts.is_empty());
                 let kill = Request::Act { action: Action::Kill, id: "w9".to_owned() };
-                assert!(
-                    matches!(call(kill).await.unwrap(), Answer::Failed { error } if error.contains("w9"))
-                );
+                assert_matches!(call(kill).await.unwrap(), Answer::Failed { error } if error.contains("w9"));
 
-                assert!(
-                    matches!(call(Request::Add).await.unwrap(), Answer::Failed { error } if error == "no room")
-                );
+                assert_matches!(call(Request::Add).await.unwrap(), Answer::Failed { error } if error == "no room");
 
                 let mut stream = UnixStream::connect(&path).await.unwrap();
                 stream.write_all(&[b'['; 8192]).await.unwrap();

@@ -37,7 +37,7 @@ const QUEUE: usize = 8;
 const POLL: Duration = Duration::from_millis(20);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A part that has run this long counts as recovered from earlier failures.
-const SETTLED: Duration = Duration::from_secs(60);
+const SETTLED: Duration = Duration::from_mins(1);
 /// How many log lines to show when a part exits.
 const TAIL_LINES: usize = 8;
 
@@ -406,7 +406,7 @@ impl Part {
         let pid = self.spawn().map_err(|error| error.to_string())?;
         self.set(State::Starting, None);
         self.wait_until_running(pid).await?;
-        let noted = noted.map(|text| format!(" ({text})")).unwrap_or_default();
+        let noted = noted.map_or_default(|text| format!(" ({text})"));
         Ok(format!("{} runs as process {pid}{noted}", self.spec.id))
     }
 
@@ -549,11 +549,12 @@ fn describe(exit: &std::io::Result<ExitStatus>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::path::Path;
 
     use super::*;
 
-    const STOP: &[(Signal, Duration)] = &[(Signal::SIGTERM, Duration::from_secs(60))];
+    const STOP: &[(Signal, Duration)] = &[(Signal::SIGTERM, Duration::from_mins(1))];
 
     /// A script that reports readiness as PostgreSQL does, then runs `then`.
     fn running(then: &str) -> String {
@@ -575,7 +576,7 @@ mod tests {
                 command
             }),
             probe: Probe::Database(ServerPaths { data: dir.to_owned(), socket: dir.join("socket") }),
-            start_deadline: Duration::from_secs(60),
+            start_deadline: Duration::from_mins(1),
             stop: STOP,
             pauses: BackoffPolicy::new(Duration::from_millis(1), Duration::from_millis(8), 0.0),
         }
@@ -651,11 +652,9 @@ mod tests {
             format!("echo x >> tries; echo out of luck; [ $(wc -l < tries) = 4 ] || exit 1; {ready}");
         with(&script, async |part, _, mut news| {
             assert!(part.act(Action::Start).await.is_err());
-            assert!(matches!(news.recv().await, Some(PartEvent::Failed(Failure { goes_on: true, .. }))));
+            assert_matches!(news.recv().await, Some(PartEvent::Failed(Failure { goes_on: true, .. })));
             // A repeat of the same failure is not reported.
-            assert!(
-                matches!(news.recv().await, Some(PartEvent::Recovered { text, .. }) if text.contains("runs as"))
-            );
+            assert_matches!(news.recv().await, Some(PartEvent::Recovered { text, .. }) if text.contains("runs as"));
             assert_eq!((part.status().state, part.status().retry_at), (State::Running, None));
         })
         .await;

@@ -20,6 +20,7 @@
 //! the scripts, all but what is marked, against the Redis there instead, so that they can be held
 //! against the real thing.
 
+use std::assert_matches;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 
@@ -271,15 +272,15 @@ async fn a_deep_pipeline_keeps_its_order() {
 async fn reset_and_hello_change_the_protocol_of_one_connection() {
     let cluster = shared().await;
     let (mut three, mut two) = (cluster.client().await, cluster.client().await);
-    assert!(matches!(three.command("HELLO 3").await, Reply::Map(_)));
+    assert_matches!(three.command("HELLO 3").await, Reply::Map(_));
     assert_eq!(three.command("GET versions:absent").await, Reply::Null);
-    assert!(matches!(two.command("CONFIG GET databases").await, Reply::Array(_)));
-    assert!(matches!(three.command("CONFIG GET databases").await, Reply::Map(_)));
-    assert!(matches!(three.command("HELLO 2").await, Reply::Array(_)));
-    assert!(matches!(three.command("CONFIG GET databases").await, Reply::Array(_)));
+    assert_matches!(two.command("CONFIG GET databases").await, Reply::Array(_));
+    assert_matches!(three.command("CONFIG GET databases").await, Reply::Map(_));
+    assert_matches!(three.command("HELLO 2").await, Reply::Array(_));
+    assert_matches!(three.command("CONFIG GET databases").await, Reply::Array(_));
     three.command("HELLO 3").await;
     assert_eq!(three.command("RESET").await.to_string(), "RESET");
-    assert!(matches!(three.command("CONFIG GET databases").await, Reply::Array(_)));
+    assert_matches!(three.command("CONFIG GET databases").await, Reply::Array(_));
 }
 
 #[tokio::test(flavor = "multi_thread")]

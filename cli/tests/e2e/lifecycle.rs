@@ -1,5 +1,6 @@
 //! Starting and stopping a local cluster, and the program's output for users and scripts.
 
+use std::assert_matches;
 use std::net::TcpListener;
 
 use nix::sys::signal::Signal;
@@ -233,7 +234,7 @@ async fn a_password_is_asked_of_everyone() {
     assert_eq!(client.command("SET k v").await, Reply::ok());
     assert_eq!(client.command("RESET").await.to_string(), "RESET");
     assert!(client.command("GET k").await.expect_error().starts_with("NOAUTH "), "RESET forgets who it was");
-    assert!(matches!(client.call(&["HELLO", "3", "AUTH", "default", "open sesame"]).await, Reply::Map(_)));
+    assert_matches!(client.call(&["HELLO", "3", "AUTH", "default", "open sesame"]).await, Reply::Map(_));
     assert_eq!(client.command("GET k").await, Reply::bulk("v"));
 
     let rest = Rest::new(([127, 0, 0, 1], cluster.rest_address().port()).into());

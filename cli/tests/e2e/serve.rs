@@ -5,6 +5,7 @@ mod copies;
 mod other_users;
 mod standby;
 
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Stdio;
@@ -332,7 +333,7 @@ async fn a_standby_serves_through_the_holder_and_succeeds_it() {
     third.signal(Signal::SIGCONT);
     for reader in &mut readers {
         let reply = reader.next_or_reset().await;
-        assert!(matches!(reply, None | Some(Reply::Error(_))), "{reply:?}");
+        assert_matches!(reply, None | Some(Reply::Error(_)));
     }
     third.until("standby").await;
     assert_eq!(third.ask("GET owner").await, "fourth");
@@ -448,7 +449,7 @@ async fn the_store_grows_to_three_copies_while_clients_write() {
     };
     let until = async |what: &str, is_so: fn(&ClusterStatus) -> bool| {
         let is_so = async || status(rest).await.filter(is_so);
-        within(Duration::from_secs(420), Duration::from_millis(200), || what, is_so).await;
+        within(Duration::from_mins(7), Duration::from_millis(200), || what, is_so).await;
     };
     // A joining worker that a busy machine keeps silent must not count as dead, or the other would join alone.
     let ports = format!("--resp={resp}|--rest={rest}|--listen={listen}");
@@ -680,7 +681,7 @@ async fn long_beside_an_open_transaction_every_write_is_refused_definitely_until
     }
     let lenient = format!("#!lua flags=allow-oom\n{TAKE_ALL}");
     let reply = client.call(&[b"EVAL".as_slice(), lenient.as_bytes(), b"1", b"kept"]).await;
-    assert!(matches!(&reply, Reply::Error(error) if error.contains("OOM no write")), "{reply:?}");
+    assert_matches!(&reply, Reply::Error(error) if error.contains("OOM no write"));
     let deleted = send(Rest::new(serve.rest).request(reqwest::Method::DELETE, "/api/kv/kept")).await.unwrap();
     assert_eq!(deleted.status.as_u16(), 507, "{}", deleted.text());
     assert_eq!([serve.ask("GET kept").await, serve.ask("DBSIZE").await], ["1", "3"]);

@@ -1,5 +1,6 @@
 //! Redis clients of a cluster whose number of shards changes under them.
 
+use std::assert_matches;
 use std::sync::mpsc::{Receiver, TryRecvError};
 
 use redis::TypedCommands;
@@ -12,7 +13,7 @@ use crate::support::{Cluster, DEADLINE};
 /// A client of the frontend that serves this key.
 pub(crate) async fn client_of(cluster: &Cluster, key: &str) -> Client {
     let mut client = cluster.client().await;
-    assert!(matches!(client.routed(&format!("EXISTS {key}")).await, Reply::Integer(_)));
+    assert_matches!(client.routed(&format!("EXISTS {key}")).await, Reply::Integer(_));
     client
 }
 

@@ -1,5 +1,7 @@
 //! Transactions and SWAPDB on a real cluster, across a crash of the frontend.
 
+use std::assert_matches;
+
 use crate::support::resp::{Client, Reply};
 use crate::support::{Cluster, eventually};
 
@@ -33,7 +35,7 @@ async fn add_to_all(cluster: &Cluster, writer: usize) {
     for round in 0..ROUNDS {
         let adds = ["HSET h # 1", "RPUSH l #", "SADD s #", "ZADD z 1 #", "XADD x * f #", "INCR n"];
         exec(&mut client, &adds.map(|add| add.replace('#', &format!("{writer}{round:0200}")))).await;
-        assert!(matches!(client.command("INCR n").await, Reply::Integer(_)));
+        assert_matches!(client.command("INCR n").await, Reply::Integer(_));
         common_length(&mut client).await;
     }
 }

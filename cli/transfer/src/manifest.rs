@@ -35,7 +35,7 @@ const FORMAT: u32 = 1;
 #[display(
     "the backup is {}: {keys} keys{} as of {}{}",
     if damaged.is_empty() { "complete" } else { "INCOMPLETE" },
-    pattern.as_ref().map(|pattern| format!(" that match {pattern}")).unwrap_or_default(),
+    pattern.as_ref().map_or_default(|pattern| format!(" that match {pattern}")),
     moments(moment, last_moment.as_deref()),
     left_out(damaged)
 )]

@@ -173,7 +173,7 @@ impl Side {
         let mut losses = Vec::new();
         if copying != Copying::UsersAndDefault {
             let option = option.filter(|_| self.default_for(cluster).is_ok());
-            let option = option.map(|option| format!("add {option}, or ")).unwrap_or_default();
+            let option = option.map_or_default(|option| format!("add {option}, or "));
             losses.extend(self.loss_of_default(cluster, &option));
         }
         // If the source needs a login too, that has been dealt with above.

@@ -96,7 +96,7 @@ const FAILING_MIN: Duration = Duration::from_secs(10);
 const FORGET_AFTER: Duration = Duration::from_secs(30);
 /// The longest pause between two failures of background work that still count as one series. A later failure begins
 /// a new series.
-const PAUSE_MAX: Duration = Duration::from_secs(15 * 60);
+const PAUSE_MAX: Duration = Duration::from_mins(15);
 
 /// Remembers which kinds of background work keep failing.
 #[derive(Default)]

@@ -98,7 +98,7 @@ mod tests {
 
     use super::*;
 
-    const HOUR: Duration = Duration::from_secs(3_600);
+    const HOUR: Duration = Duration::from_hours(1);
 
     fn awake(count: usize) -> Threads {
         Threads { awake: count.into(), ..Threads::new(HOUR, HOUR) }

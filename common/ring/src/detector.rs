@@ -176,6 +176,8 @@ impl Detector {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const fn ms(ms: u64) -> Duration {
@@ -259,9 +261,9 @@ mod tests {
     fn settings_that_contradict_each_other_are_refused() {
         assert_eq!(DetectorConfig::new(ms(2_000), ms(6_000)), Ok(DetectorConfig::default()));
         assert_eq!(DetectorConfig::new(ms(0), ms(6_000)), Err(DetectorError::ZeroInterval));
-        assert!(matches!(
+        assert_matches!(
             DetectorConfig::new(ms(2_000), ms(4_500)),
             Err(DetectorError::TimeoutTooShort { .. })
-        ));
+        );
     }
 }

@@ -198,6 +198,7 @@ impl Walk {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::fmt::Write;
 
     use proptest::prelude::*;
@@ -355,15 +356,13 @@ mod tests {
         let new = |cluster: &str, members| RingConfig::new(cluster, Epoch(1), REPLICAS, members);
         assert_eq!(new("c", vec![]), Err(RingError::Members(0)));
         assert_eq!(new("c", workers(MEMBERS_MAX + 1)), Err(RingError::Members(MEMBERS_MAX + 1)));
-        assert!(
-            matches!(new("c", [workers(3), workers(1)].concat()), Err(RingError::Duplicate(id)) if id.as_str() == "w1")
-        );
-        assert!(matches!(new("c", vec![member("w", 0, "")]), Err(RingError::VirtualNodes { .. })));
-        assert!(matches!(new("c", vec![member("w", 4_097, "")]), Err(RingError::VirtualNodes { .. })));
-        assert!(matches!(new("", workers(3)), Err(RingError::Name { .. })));
-        assert!(matches!(new("a b", workers(3)), Err(RingError::Name { .. })));
-        assert!(matches!(new(&"c".repeat(65), workers(3)), Err(RingError::Name { .. })));
-        assert!(matches!(new("c", vec![member("w", 1, "a b")]), Err(RingError::Name { .. })));
+        assert_matches!(new("c", [workers(3), workers(1)].concat()), Err(RingError::Duplicate(id)) if id.as_str() == "w1");
+        assert_matches!(new("c", vec![member("w", 0, "")]), Err(RingError::VirtualNodes { .. }));
+        assert_matches!(new("c", vec![member("w", 4_097, "")]), Err(RingError::VirtualNodes { .. }));
+        assert_matches!(new("", workers(3)), Err(RingError::Name { .. }));
+        assert_matches!(new("a b", workers(3)), Err(RingError::Name { .. }));
+        assert_matches!(new(&"c".repeat(65), workers(3)), Err(RingError::Name { .. }));
+        assert_matches!(new("c", vec![member("w", 1, "a b")]), Err(RingError::Name { .. }));
         assert_eq!(RingConfig::new("c", Epoch(1), 0, workers(3)), Err(RingError::Replicas(0)));
     }
 

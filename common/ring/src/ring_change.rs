@@ -41,10 +41,10 @@ use tercet_common::{Epoch, PartitionId, WorkerId};
 /// every return.
 pub const JOIN_AFTER: Duration = Duration::from_secs(2);
 /// The longest time for which a worker that keeps failing and returning must wait before it gets partitions.
-pub const JOIN_AFTER_MAX: Duration = Duration::from_secs(600);
+pub const JOIN_AFTER_MAX: Duration = Duration::from_mins(10);
 /// How long a worker waits for another one with which to join a ring of one. After that, a second copy is worth more than
 /// riding out this worker's failure.
-pub const JOIN_ALONE_AFTER: Duration = Duration::from_secs(60);
+pub const JOIN_ALONE_AFTER: Duration = Duration::from_mins(1);
 /// A member that this frontend has never heard of counts as dead after this long.
 pub const UNHEARD_AFTER: Duration = Duration::from_secs(30);
 

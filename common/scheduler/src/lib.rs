@@ -244,7 +244,7 @@ mod tests {
     async fn a_paused_walk_goes_on_when_the_pause_is_over_or_the_walk_becomes_urgent() {
         for (urgent_after, expected) in [(90, 60), (20, 20)] {
             let (scheduler, began) = (Scheduler::default(), Instant::now());
-            scheduler.pause(Job::FlushedKeys, Duration::from_secs(60));
+            scheduler.pause(Job::FlushedKeys, Duration::from_mins(1));
             let backlog = || Backlog::urgent(f64::from(began.elapsed().as_secs() >= urgent_after));
             scheduler.next_step(Job::FlushedKeys, 0, backlog).await;
             assert_eq!(began.elapsed().as_secs(), expected);

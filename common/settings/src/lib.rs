@@ -173,6 +173,7 @@ macro_rules! settings {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::net::SocketAddr;
 
     use super::parse::{advertised, count};
@@ -216,7 +217,7 @@ mod tests {
         let mut toy = Toy::defaults();
         toy.set("listen", "127.0.0.1:2").unwrap();
         toy.set("advertise", "host").unwrap();
-        assert!(matches!(toy.set("threads", "0"), Err(Invalid::Expected(_))));
+        assert_matches!(toy.set("threads", "0"), Err(Invalid::Expected(_)));
         assert_eq!((toy.advertise.as_deref(), toy.threads), (Some("host:2"), 3));
     }
 }

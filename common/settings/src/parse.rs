@@ -95,7 +95,7 @@ pub fn virtual_nodes(text: &str) -> Result<u32, String> {
 
 /// Parses a duration that is above zero and at most a day.
 pub fn timeout(text: &str) -> Result<Duration, String> {
-    let day = Duration::from_secs(86_400);
+    let day = Duration::from_hours(24);
     units::duration(text)
         .and_then(|d| if !d.is_zero() && d <= day { Ok(d) } else { Err("between 1ms and 24h".to_owned()) })
 }

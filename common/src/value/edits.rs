@@ -126,7 +126,7 @@ impl Edits {
             Arc::try_unwrap(buffer)
                 .map_or_else(|shared: Arc<Mutex<Vec<u8>>>| shared.lock().clone(), Mutex::into_inner)
         };
-        let mut bytes = self.buffer.map(take).unwrap_or_default();
+        let mut bytes = self.buffer.map_or_default(take);
         bytes.truncate(self.len);
         Some(bytes)
     }

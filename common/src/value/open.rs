@@ -176,7 +176,7 @@ impl Open {
 
     /// Visits every node, those of indexes too, so that a damaged one interrupts the run.
     pub fn read_all_pages(&self) {
-        for tree in self.value().collection().map(Collection::trees).unwrap_or_default() {
+        for tree in self.value().collection().map_or_default(Collection::trees) {
             tree.for_each(|_, _| ());
         }
     }
@@ -271,7 +271,7 @@ impl Eq for Open {}
 /// Counts the value's memory without the nodes in the page cache, so the footprint shrinks when the value is stored.
 impl Footprint for Open {
     fn footprint(&self) -> usize {
-        let trees = self.value.collection().map(Collection::trees).unwrap_or_default();
+        let trees = self.value.collection().map_or_default(Collection::trees);
         let root = self.root.as_ref().map_or(0, |root| root.bytes.len());
         size_of::<Self>() + root + trees.iter().map(|tree| tree.footprint()).sum::<usize>()
     }

@@ -113,7 +113,7 @@ impl Rope {
             let (part, rest) = bytes.split_at(bytes.len().min(CHUNK_BYTES - within));
             let key = name(offset - within);
             let (rank, old) = self.chunks.search(&key);
-            let mut chunk = old.as_ref().map(|old| Buffer::from(old.data())).unwrap_or_default();
+            let mut chunk = old.as_ref().map_or_default(|old| Buffer::from(old.data()));
             chunk.resize(chunk.len().max(within + part.len()), 0);
             chunk[within..within + part.len()].copy_from_slice(part);
             match old {

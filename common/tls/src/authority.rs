@@ -57,7 +57,7 @@ impl Authority {
     pub fn issue_host(&self, name: &str, aliases: &[String], days: u16) -> Result<Files, FileError> {
         let mut names = Vec::new();
         for host in [name].into_iter().chain(aliases.iter().map(String::as_str)).chain(LOOPBACK) {
-            if ServerName::try_from(host.strip_prefix("*.").unwrap_or(host)).is_err() {
+            if ServerName::try_from(host.trim_prefix("*.")).is_err() {
                 return Err(FileError::new(&self.dir, format!("{host:?} is not a host name or IP address")));
             }
             if !names.iter().any(|known| known == host) {

@@ -54,7 +54,7 @@ pub(crate) fn host_patterns(text: &str) -> Result<Vec<String>, String> {
 }
 
 fn host_pattern(text: &str) -> Result<String, String> {
-    let name = text.strip_prefix("*.").unwrap_or(text);
+    let name = text.trim_prefix("*.");
     let is_label = |label: &str| {
         !label.is_empty() && label.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
     };

@@ -36,11 +36,8 @@ impl Config {
             ("tls-mode", if tls.is_none_or(Tls::is_required) { "require" } else { "allow" }.to_owned()),
         ];
         let declared = self.compared().into_iter().filter_map(|(name, value)| Some((name, value?)));
-        let password = self
-            .password
-            .as_ref()
-            .map(|password| fingerprint(password, &self.cluster_id))
-            .unwrap_or_default();
+        let password =
+            self.password.as_ref().map_or_default(|password| fingerprint(password, &self.cluster_id));
         let setting = |(name, value): (_, String), is_secret| {
             let value = if value.is_empty() { NOT_SET.to_owned() } else { value };
             SharedSetting { name, value, is_secret }
@@ -57,7 +54,7 @@ pub(crate) fn never<T>(_: &T) -> Option<String> {
 
 /// Extends a `compare` function to a setting that may be unset.
 pub(crate) fn if_set<T>(compare: fn(&T) -> String) -> impl Fn(&Option<T>) -> String {
-    move |value| value.as_ref().map(compare).unwrap_or_default()
+    move |value| value.as_ref().map_or_default(compare)
 }
 
 pub(crate) fn as_text<T: Display>(value: &T) -> String {

@@ -281,12 +281,12 @@ impl Batch {
             Origin::Replicas { chosen: true, ballot, holder }
                 if !must_put && (!is_expired || mutants::on(Mutant::ExpiryWithoutTombstone)) =>
             {
-                Next::Answer(ballot, base.map(|row| row.clock).unwrap_or_default(), holder)
+                Next::Answer(ballot, base.map_or_default(|row| row.clock), holder)
             }
             // Nothing changed, but the base is only this owner's last put, and the owner may have
             // been deposed. A transaction that loads a key gets its own read-index check later.
             Origin::LastPut if self.is_replay() || mutants::on(Mutant::GetFromOwnerMemory) => {
-                let (ballot, clock) = base.map(|row| (row.ballot, row.clock)).unwrap_or_default();
+                let (ballot, clock) = base.map_or_default(|row| (row.ballot, row.clock));
                 Next::Answer(ballot, clock, 0)
             }
             Origin::LastPut | Origin::Blind if !is_expired => Next::ReadBase,
@@ -417,6 +417,8 @@ impl Batch {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::tests::parts::{TUNING, errors, get, group, key, promise, row, set};
 
@@ -463,6 +465,6 @@ mod tests {
         let reads = || Batch::new(vec![get()]);
         assert_eq!(confirm(reads(), chosen(4)), Next::Answer(row(4).ballot, row(4).clock, 1));
         assert_eq!(confirm(reads(), Origin::LastPut), Next::ReadBase);
-        assert!(matches!(confirm(refused(), chosen(4)), Next::PutAgain(_, Outdated::All)));
+        assert_matches!(confirm(refused(), chosen(4)), Next::PutAgain(_, Outdated::All));
     }
 }

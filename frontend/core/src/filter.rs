@@ -35,9 +35,9 @@ const CREDIT_PER_READ: usize = 16;
 /// How long the build of a filter pauses after the request for a stretch of key hashes has failed.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How long a partition waits before it builds a filter again, after one did not fit the memory budget.
-const OVER_BUDGET_PAUSE: Duration = Duration::from_secs(300);
+const OVER_BUDGET_PAUSE: Duration = Duration::from_mins(5);
 /// A filter that has answered nothing for this long is dropped if the budget is spent, or if a rebuild is due.
-const IDLE_AFTER: Duration = Duration::from_secs(60);
+const IDLE_AFTER: Duration = Duration::from_mins(1);
 
 const FIRST_HASH: KeyHash = KeyHash([0; 16]);
 

@@ -55,7 +55,7 @@ impl Pins {
     }
 
     pub(super) fn take_parked(&mut self, key: &Key) -> VecDeque<Queued> {
-        self.0.get_mut(key).map(std::mem::take).unwrap_or_default()
+        self.0.get_mut(key).map_or_default(std::mem::take)
     }
 
     /// Fails the key's parked operations whose deadline is not after `due`, with [`Busy::Key`].

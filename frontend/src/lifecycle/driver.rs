@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures_util::future::{BoxFuture, join_all};
@@ -43,7 +42,7 @@ const CALLER_TIMEOUT: Duration = Duration::from_secs(1);
 /// assumes that all have just started, and opens without it.
 const HANDOVER_STATE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a new leader keeps trying to tell the previous one that it has been replaced.
-const NOTIFY_TIMEOUT: Duration = Duration::from_secs(60);
+const NOTIFY_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The state of the life cycle's task: its knowledge of the ring, the workers and the other frontends, and the
 /// tenures that this frontend holds.

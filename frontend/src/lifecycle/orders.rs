@@ -11,7 +11,7 @@ use super::Driver;
 
 /// The pause between two attempts to reshard according to the setting `shards`. It is long because an attempt that
 /// fails may have held clients up.
-const SETTING_RETRY: Duration = Duration::from_secs(300);
+const SETTING_RETRY: Duration = Duration::from_mins(5);
 
 impl Driver {
     /// Starts a resharding to the number in the setting `shards`, if this frontend leads and the cluster is ready. A

@@ -99,7 +99,7 @@ fn rules() -> Vec<Rule> {
             rule.text += &format!("{text}\n");
             if let Some(expression) = text.strip_prefix("expr: ") {
                 expression_indent = Some(indent);
-                rule.expression += expression.strip_prefix('|').unwrap_or(expression);
+                rule.expression += expression.trim_prefix('|');
             } else if expression_indent.is_some_and(|of| indent > of) {
                 rule.expression += &format!("\n{text}");
             } else {

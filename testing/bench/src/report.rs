@@ -67,7 +67,7 @@ pub(crate) fn ratios(reports: &[Report]) -> Table {
                 Some(false) => "MISSED",
                 None => "",
             };
-            let target = target.map(|target| target.to_string()).unwrap_or_default();
+            let target = target.map_or_default(|target| target.to_string());
             let range = format!("{}..{}", short(ratio.min), short(ratio.max));
             let median = short(ratio.median);
             table.add_row([report.row, report.says, of, to, &median, &range, &target, verdict]);

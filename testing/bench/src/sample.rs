@@ -109,7 +109,7 @@ mod tests {
             assert!(p50_us.abs_diff(us) <= us / 500, "{us} became {p50_us}");
         }
         let mut histogram = histogram();
-        record(&mut histogram, Duration::from_secs(86_400));
+        record(&mut histogram, Duration::from_hours(24));
         assert!(Latency::of(&histogram).max_us >= LATENCY_MAX_US);
     }
 }

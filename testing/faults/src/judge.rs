@@ -70,7 +70,7 @@ fn of_key(record: &KeyRecord) -> Option<Violation> {
 /// The history of a key, for violations that were found elsewhere.
 pub(crate) fn history_of(record: &Record, key: &str) -> String {
     let found = record.keys.iter().find(|candidate| candidate.name == key);
-    found.map(|found| story(&found.history, None)).unwrap_or_default()
+    found.map_or_default(|found| story(&found.history, None))
 }
 
 /// Formats a history, and shows how much of it can be linearized.

@@ -28,7 +28,7 @@ const MIB: usize = 1 << 20;
 const FRONTEND_MIB: u64 = 1024;
 const WORKER_MIB: u64 = 512;
 /// Any wait that takes longer counts as a hang.
-const TIMEOUT: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_mins(5);
 const POLL: Duration = Duration::from_millis(100);
 /// How long a slow reader leaves its replies unread.
 const STALL: Duration = Duration::from_secs(8);

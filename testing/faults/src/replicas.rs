@@ -197,7 +197,7 @@ fn described(worker: &str, row: &Row) -> String {
     let (epoch, n, incarnation, seq) = row.ballot;
     let kind = if row.kind == TOMBSTONE { "tombstone" } else { "value" };
     let value = row.value.as_deref().unwrap_or("–");
-    let expires = row.expires_at.map(|at| format!(" expires {at}")).unwrap_or_default();
+    let expires = row.expires_at.map_or_default(|at| format!(" expires {at}"));
     let clock = &row.clock;
     format!("{worker} has {kind} {epoch}.{n}.{incarnation:x}.{seq} md5 {value}{expires} clock {clock}")
 }

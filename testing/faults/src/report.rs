@@ -105,7 +105,7 @@ pub(crate) fn table(reports: &[Report]) -> Table {
             report.lost().to_string(),
             report.others().to_string(),
             seconds(report.longest_stall_ms),
-            report.longest_healthy_stall_ms.map(seconds).unwrap_or_default(),
+            report.longest_healthy_stall_ms.map_or_default(seconds),
             seconds(report.longest_command_ms),
             seconds(report.longest_heal_ms),
             report.equal_after_ms.map_or_else(|| "never".to_owned(), seconds),
@@ -132,7 +132,7 @@ pub(crate) fn table_of_shards(reports: &[Report]) -> Table {
             all.get(all.len() / 2).copied(),
             all.last().copied(),
         ];
-        let times = times.map(|ms| ms.map(seconds).unwrap_or_default());
+        let times = times.map(|ms| ms.map_or_default(seconds));
         table.add_row([report.fault.to_owned()].into_iter().chain(times));
     }
     aligned(table)
@@ -163,7 +163,7 @@ pub(crate) fn summary(report: &Report) -> Vec<String> {
     sorts
         .into_iter()
         .map(|(sort, (count, example))| {
-            let key = example.key.as_deref().map(|key| format!("{key}: ")).unwrap_or_default();
+            let key = example.key.as_deref().map_or_default(|key| format!("{key}: "));
             format!("{}: {count} {sort}, for example {key}{}", report.fault, example.text)
         })
         .collect()

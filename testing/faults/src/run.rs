@@ -216,7 +216,7 @@ async fn finish(
         }
     }
     if !kind.fails_commands && refused + uncertain > 0 {
-        let words = record.tally.refusal.as_deref().map(|words| format!(": {words}")).unwrap_or_default();
+        let words = record.tally.refusal.as_deref().map_or_default(|words| format!(": {words}"));
         let text = format!("{uncertain} commands were left uncertain and {refused} refused{words}");
         report.violations.push(Violation::new(Class::Failed, text));
     }

@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use tokio::process::Command;
 
 /// The time limit of one run of the binary. It is long enough for a backup of ten million keys.
-const CALL_DEADLINE: Duration = Duration::from_secs(900);
+const CALL_DEADLINE: Duration = Duration::from_mins(15);
 
 /// The number of threads that each frontend and worker gets in tests. On a machine with two cores the default is one,
 /// which hides races.

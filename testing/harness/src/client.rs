@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 
 use crate::resp::Moved;
 
-const CONNECT_DEADLINE: Duration = Duration::from_secs(60);
+const CONNECT_DEADLINE: Duration = Duration::from_mins(1);
 
 /// Opens a TCP connection with `TCP_NODELAY`, so that every write is sent at once.
 pub async fn socket(at: SocketAddr) -> anyhow::Result<TcpStream> {

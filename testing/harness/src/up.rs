@@ -21,12 +21,12 @@ use crate::processes::{self, KillOnDrop};
 use crate::status::Status;
 use crate::wait::until;
 
-const START_DEADLINE: Duration = Duration::from_secs(120);
+const START_DEADLINE: Duration = Duration::from_mins(2);
 const SHARE_DEADLINE: Duration = Duration::from_secs(90);
 const POLL: Duration = Duration::from_millis(20);
 const STATUS_POLL: Duration = Duration::from_millis(200);
 /// How long `tercet up` may take to end. It is long enough for each PostgreSQL to write its final checkpoint.
-const STOP_DEADLINE: Duration = Duration::from_secs(60);
+const STOP_DEADLINE: Duration = Duration::from_mins(1);
 
 /// One part of a local cluster, which is a frontend, a worker or a database, as `tercet node list --json` shows it.
 #[derive(Clone, Debug, Deserialize)]

@@ -247,6 +247,8 @@ fn order(steps: &[SearchNode], mut reached: Option<usize>) -> Vec<usize> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::collection::vec;
     use proptest::prelude::*;
 
@@ -391,14 +393,14 @@ mod tests {
         let mut history: Vec<_> = (1..=20).map(|v| Operation::uncertain(Access::Write(v), 0)).collect();
         history.push(read(99, 1, 2));
         assert_eq!(check(&Register, &history, 10), Verdict::Undecided { visited: 10 });
-        assert!(matches!(check(&Register, &history, 21), Verdict::Violation { .. }));
+        assert_matches!(check(&Register, &history, 21), Verdict::Violation { .. });
     }
 
     #[test]
     fn equal_uncertain_writes_do_not_enlarge_the_search() {
         let mut history: Vec<_> = (0..40).map(|_| Operation::uncertain(Access::Write(1), 0)).collect();
         history.push(read(99, 1, 2));
-        assert!(matches!(check(&Register, &history, 1000), Verdict::Violation { .. }));
+        assert_matches!(check(&Register, &history, 1000), Verdict::Violation { .. });
     }
 
     #[test]
@@ -411,7 +413,7 @@ mod tests {
         }
         assert!(check(&Register, &history, 40_000).is_linearizable());
         history.push(read(4999, 60_000, 60_001));
-        assert!(matches!(check(&Register, &history, 40_000), Verdict::Violation { .. }));
+        assert_matches!(check(&Register, &history, 40_000), Verdict::Violation { .. });
     }
 
     /// The reference checker: tries every order and every subset of open operations, without

@@ -28,7 +28,7 @@ impl Archive {
         self.0.push(state.clone());
         RingRegister {
             promised: state.promised,
-            accepted: state.vote.as_ref().map(|vote| vote.term).unwrap_or_default(),
+            accepted: state.vote.as_ref().map_or_default(|vote| vote.term),
             // There may be a promise only.
             ring: newest.map(|ring| (ring.epoch, number)),
         }

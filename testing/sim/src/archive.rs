@@ -190,8 +190,7 @@ impl World {
         if !self.active().is_some_and(|nth| self.ship(nth, 100)) {
             return;
         }
-        for (key, archived) in self.archive.as_ref().map(|archive| archive.known.clone()).unwrap_or_default()
-        {
+        for (key, archived) in self.archive.as_ref().map_or_default(|archive| archive.known.clone()) {
             let Some(stored) = self.on_disks(&key) else { continue };
             // The tombstones of expired keys need not go through the log.
             let has_expired = stored == Content::Tombstone && archived.expires_at().is_some();

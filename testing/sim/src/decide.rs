@@ -152,11 +152,8 @@ impl World {
     fn make_calls(&mut self, nth: usize) {
         let (now, life) = (self.now, self.frontends[nth].life);
         let timeout = self.plan.tuning.replica_timeout.as_micros() as Time * 4;
-        let due = self.frontends[nth]
-            .ring_manager
-            .as_mut()
-            .map(|ring_manager| ring_manager.due(now))
-            .unwrap_or_default();
+        let due =
+            self.frontends[nth].ring_manager.as_mut().map_or_default(|ring_manager| ring_manager.due(now));
         for worker_call in due.into_iter().map(Arc::new) {
             let Some(worker) = slot_of(&worker_call.to.address) else { continue };
             let frontend = &mut self.frontends[nth];

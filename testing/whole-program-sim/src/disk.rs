@@ -129,7 +129,7 @@ impl Disk {
     pub(crate) fn records(&self) -> Records {
         let store = self.copy("inspected").memory.store();
         let identity = at_once(store.open()).identity;
-        let register = identity.register.ring.map(|(_, bytes)| decode(&bytes)).unwrap_or_default();
+        let register = identity.register.ring.map_or_default(|(_, bytes)| decode(&bytes));
         Records {
             uuid: identity.worker_uuid,
             journal_seq: identity.journal_seq,
@@ -338,7 +338,7 @@ impl Store for SlowStore {
 
     fn partition_bytes(&self) -> Vec<u64> {
         let capacity = self.disk.capacity.lock();
-        capacity.as_ref().map(|capacity| self.disk.partition_bytes(&capacity.cold)).unwrap_or_default()
+        capacity.as_ref().map_or_default(|capacity| self.disk.partition_bytes(&capacity.cold))
     }
 
     fn lost(&self) -> BoxFuture<'_, ()> {

@@ -329,7 +329,7 @@ impl Run {
 /// Waits until `condition` holds, and returns whether it did so within `time`. The condition is tried at growing
 /// intervals.
 pub(crate) async fn eventually(time: Duration, condition: impl Fn() -> bool) -> bool {
-    let attempt = || std::future::ready(condition().then_some(()).ok_or_else(String::new));
+    let attempt = || std::future::ready(condition().ok_or_else(String::new));
     recovery::retry(Instant::now() + time, attempt).await.is_ok()
 }
 

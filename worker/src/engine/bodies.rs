@@ -32,7 +32,7 @@ const DROPPED_PIECES_MAX: usize = 32;
 /// The duration from which a round becomes urgent, because writers may leave bodies faster than it deletes them. The
 /// urgency rises to 1 over [`URGENCY_RISE`].
 const SLOW_ROUND: Duration = Duration::from_secs(30);
-const URGENCY_RISE: Duration = Duration::from_secs(300);
+const URGENCY_RISE: Duration = Duration::from_mins(5);
 /// The number under which the bodies are reported to the scheduler, in place of a shard. The flushed rows have 0.
 const REPORTER: u16 = 1;
 

@@ -17,7 +17,7 @@ use super::Engine;
 use crate::replica::{Membership, Role};
 
 /// The time for which the ring configuration must stay unchanged before the rows of former partitions are deleted.
-const REST: Duration = Duration::from_secs(60);
+const REST: Duration = Duration::from_mins(1);
 /// The most leftover rows that one statement deletes.
 const ROWS_MAX: usize = 1_000;
 

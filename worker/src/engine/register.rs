@@ -51,7 +51,7 @@ fn register_to_store(state: &RegisterState) -> RingRegister {
     let bytes = || v1::RegisterRecord::from(state).encode_to_vec();
     RingRegister {
         promised: state.promised,
-        accepted: state.vote.as_ref().map(|vote| vote.term).unwrap_or_default(),
+        accepted: state.vote.as_ref().map_or_default(|vote| vote.term),
         ring: newest.map(|config| (config.epoch, bytes())),
     }
 }
@@ -74,7 +74,7 @@ impl Engine {
     }
 
     fn check_data(&self, sent: &str) -> Result<String, Refused> {
-        let held = self.identity().map(|identity| identity.worker_uuid).unwrap_or_default();
+        let held = self.identity().map_or_default(|identity| identity.worker_uuid);
         if held == sent { Ok(held) } else { Err(Refused::OtherData { held, sent: shown(sent) }) }
     }
 

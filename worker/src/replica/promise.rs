@@ -130,7 +130,7 @@ impl Replica {
     /// Replies with the promises raised after `since`. That includes those not yet durable, because
     /// a put accepted under one may already be readable in the database.
     pub(super) fn tell_promises(&mut self, ticket: Ticket, since: u64, lease: Option<LeaseRequest>) {
-        let lease = lease.map(|request| self.lease(request)).unwrap_or_default();
+        let lease = lease.map_or_default(|request| self.lease(request));
         let mut promises = Promises { since, upto: self.raised, raised: Vec::new(), lease };
         if since < self.raised {
             let partitions = PartitionId::all().zip(&self.partitions);

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use tercet_common::PartitionId;
 use tercet_common::message::ReplicaVersion;
 use tokio::sync::oneshot;
@@ -46,7 +48,7 @@ async fn writes_that_wait_during_a_commit_share_the_next_one() {
     }
     // Answered at once, so all before it has been taken in.
     let nobodys = ReplicaRequest::Put { row: row("nobody's", Ballot::ZERO) };
-    assert!(matches!(stream.ask(nobodys).await, ReplicaReply::Refused(_)));
+    assert_matches!(stream.ask(nobodys).await, ReplicaReply::Refused(_));
     go.send(()).unwrap();
     assert!(stream.receive(501).await.iter().all(|reply| *reply == ReplicaReply::Stored));
     assert_eq!(store.state.lock().batches, [1, 500]);

@@ -89,7 +89,7 @@ async fn a_failing_database_is_reported_in_the_next_heartbeat() {
     let config = Config { frontends: vec![address], advertise: Some("w1.example:7380".into()), ..config() };
     let worker = Worker::start(config, store.clone(), None).await.unwrap();
     let mut next_with = async |committing: bool| {
-        let deadline = Instant::now() + Duration::from_secs(60);
+        let deadline = Instant::now() + Duration::from_mins(1);
         loop {
             let beat = timeout_at(deadline, beats.recv()).await.expect("a heartbeat shows it").unwrap().1;
             assert_eq!(beat.address, "w1.example:7380");

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use tercet_common::mutants::{Mutant, fails_without};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot;
@@ -79,7 +81,7 @@ async fn the_store_is_opened_again_only_when_every_commit_has_ended() {
 async fn a_store_that_says_it_is_lost_is_not_answered_from_the_cache() {
     let (store, _) = ScriptedStore::new();
     // No probe will find out: there is one at once, and then none for an hour.
-    let hour = std::time::Duration::from_secs(3_600);
+    let hour = std::time::Duration::from_hours(1);
     let worker =
         Worker::start(Config { heartbeat_interval: hour, ..config() }, store.clone(), None).await.unwrap();
     let mut stream = Exchange::open(&worker).await;
@@ -89,7 +91,7 @@ async fn a_store_that_says_it_is_lost_is_not_answered_from_the_cache() {
     store.loss.notify_one();
     open.wait_for(|open| !open).await.unwrap();
     reopened(&worker, &store).await;
-    assert!(matches!(stream.ask(get("a")).await, ReplicaReply::Version(_)));
+    assert_matches!(stream.ask(get("a")).await, ReplicaReply::Version(_));
     worker.stop().await.unwrap();
 }
 
@@ -202,7 +204,7 @@ async fn a_late_database_is_waited_for_and_an_unfit_one_is_not() {
     let unfit = StoreError::Refused("fsync is off".into());
     store.state.lock().openings.push_back(unfit.clone());
     let error = Worker::start(config(), store, None).await.err().unwrap();
-    assert!(matches!(error, RunError::Store(e) if e == unfit));
+    assert_matches!(error, RunError::Store(e) if e == unfit);
 }
 
 #[tokio::test]
@@ -210,7 +212,7 @@ async fn a_worker_that_others_can_reach_demands_a_secret() {
     let (store, _) = ScriptedStore::new();
     let open = Config { grpc_listen: ([0, 0, 0, 0], 0).into(), ..config() };
     let error = Worker::start(open.clone(), store.clone(), None).await.err().unwrap();
-    assert!(matches!(error, RunError::SecretMissing { .. }));
+    assert_matches!(error, RunError::SecretMissing { .. });
     let guarded = Config { cluster_secret: Some(Secret::new("s3cret")), ..open };
     Worker::start(guarded, store, None).await.unwrap().stop().await.unwrap();
 }

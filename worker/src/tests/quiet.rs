@@ -50,7 +50,7 @@ async fn a_normal_start_and_stop_log_no_warning() {
     let _guard = tracing::subscriber::set_default(alarms.clone());
     let (address, mut beats, ..) = heartbeats::frontend("127.0.0.1:0").await;
     // One beat per life, with as much time for its commit as a busy machine may need.
-    let heartbeat_interval = std::time::Duration::from_secs(60);
+    let heartbeat_interval = std::time::Duration::from_mins(1);
     let config = Config { frontends: vec![address], postgres: database, heartbeat_interval, ..config() };
     for seq in 1..=2 {
         let store = Arc::new(PostgresStore::new(&config).unwrap());

@@ -269,7 +269,7 @@ async fn no_read_lease_is_granted() {
     let lease = Some(LeaseRequest { holder: Incarnation(1), length: Duration::from_millis(100) });
     for seq in 1..4 {
         let reply = exchange.ask(ReplicaRequest::Promises { since: 0, lease }).await;
-        assert!(matches!(&reply, ReplicaReply::Promises(told) if told.lease.is_zero()), "{reply:?}");
+        assert!(matches!(&reply, ReplicaReply::Promises(told) if told.lease.is_zero()));
         // An ordinary worker records the lease's length meanwhile, and grants the next request.
         let prepare = ReplicaRequest::Prepare { partition: key("k").partition(), promise: promise(seq) };
         exchange.ask(prepare).await;

@@ -21,7 +21,7 @@ pub const MAJOR: u32 = 17;
 const RELEASES: [(u32, &str); 6] =
     [(13, "13.23.0"), (14, "14.25.0"), (15, "15.20.0"), (16, "16.16.0"), (17, "17.12.0"), (18, "18.7.0")];
 /// The time limit for downloading PostgreSQL. It allows for about 40 MB on a slow line.
-const DEADLINE: Duration = Duration::from_secs(600);
+const DEADLINE: Duration = Duration::from_mins(10);
 
 /// Fetches the given major version, or [`MAJOR`], into `programs`. If that fails the error says
 /// what to install.

@@ -178,12 +178,11 @@ fn package_hint(os_release: &str, macos: bool, major: Option<u32>) -> String {
         os_release
             .lines()
             .find_map(|line| line.strip_prefix(name)?.strip_prefix('='))
-            .map(|value| value.trim_matches('"').to_owned())
-            .unwrap_or_default()
+            .map_or_default(|value| value.trim_matches('"').to_owned())
     };
     let ids = format!("{} {}", field("ID"), field("ID_LIKE"));
     let is = |id: &str| ids.split_whitespace().any(|word| word == id);
-    let number = major.map(|m| m.to_string()).unwrap_or_default();
+    let number = major.map_or_default(|m| m.to_string());
     if macos {
         format!("brew install postgresql@{}", major.unwrap_or(super::fetch::MAJOR))
     } else if is("debian") || is("ubuntu") {

@@ -89,7 +89,7 @@ impl Log<'_> {
             } else if let Some((first, _)) = cut_off.get(&key).and_then(|cut| cut.first()) {
                 steps.retain(|(position, _)| position < first);
             }
-            let later = latest.get(&key).map(|(_, later)| later.clone()).unwrap_or_default();
+            let later = latest.get(&key).map_or_default(|(_, later)| later.clone());
             keep_base_of(&later, &mut steps);
             let is_internal = key.database().is_hidden() && Metadata::defined_in(&key).is_none();
             if steps.is_empty() || is_internal || survivors.is_current(key.partition()) {

@@ -1,5 +1,6 @@
 //! What a recovery does with the keys whose fate is in doubt.
 
+use std::assert_matches;
 use std::fs::File;
 use std::process::ExitCode;
 
@@ -106,7 +107,7 @@ async fn keys_that_are_taken_as_deleted_are_saved_whole() {
 
     let saved = recover_and_read(&mut rig).await;
     let [hash, string, third] = &saved[&Doubt::TakenAsDeleted][..] else { panic!("{saved:?}") };
-    assert!(matches!(&hash.value, Value::Hash(fields) if fields.len(UnixMillis(0)) == 200));
+    assert_matches!(&hash.value, Value::Hash(fields) if fields.len(UnixMillis(0)) == 200);
     assert_eq!((string.value.string(), string.expires_at), (Some("new".into()), end));
     assert_eq!([hash, string, third].map(|saved| saved.database), [0, 0, 3]);
     assert_eq!((saved.len(), rig.get(&key("{t}string"))), (1, None));

@@ -175,8 +175,7 @@ fn processes(database: &Path, postmaster: Option<i32>) -> Vec<i32> {
     let Some(pid) = postmaster.or_else(|| Some(pid_file(database)?.pid)) else { return Vec::new() };
     let output =
         std::process::Command::new("ps").args(["-ww", "-o", "command=", "-p", &pid.to_string()]).output();
-    let command =
-        output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
+    let command = output.map_or_default(|output| String::from_utf8_lossy(&output.stdout).into_owned());
     if command.contains("postgres") && command.contains(&*database.to_string_lossy()) {
         vec![pid]
     } else {

@@ -19,7 +19,7 @@ use super::resp::Client;
 use super::{DEADLINE, eventually, processes, within};
 
 /// The time limit for a ring change, which is slow in a test build on a busy machine.
-const RING_DEADLINE: Duration = Duration::from_secs(420);
+const RING_DEADLINE: Duration = Duration::from_mins(7);
 /// The interval between two polls of the status. A status request scans every partition. In a test build, faster
 /// polling would starve the clients.
 const STATUS_POLL: Duration = Duration::from_millis(200);

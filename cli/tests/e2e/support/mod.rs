@@ -16,7 +16,7 @@ pub(crate) use tercet_harness::processes;
 use tercet_harness::wait::until;
 
 /// The time limit that ends a test which hangs. Nothing is asserted about how long anything takes.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
+pub(crate) const DEADLINE: Duration = Duration::from_mins(1);
 /// The poll interval when waiting for a condition.
 pub(crate) const POLL: Duration = Duration::from_millis(20);
 

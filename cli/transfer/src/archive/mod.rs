@@ -111,7 +111,7 @@ fn status(catalog: &Catalog, now: UnixMillis) -> bool {
     let (earliest, latest) = (spans.first().map(|span| span.from), spans.last().map(|span| span.to));
     let lag_ms = latest.map(|latest| (now.0 - latest.0).max(0) as u64);
     let (objects, bytes, bases) = (catalog.sizes().count(), catalog.sizes().sum(), catalog.bases());
-    let lag = lag_ms.map(|ms| format!("\nlag       {}", age(ms))).unwrap_or_default();
+    let lag = lag_ms.map_or_default(|ms| format!("\nlag       {}", age(ms)));
     let shards = if catalog.shards() > 1 { format!("; shards: {}", catalog.shards()) } else { String::new() };
     let text = format!(
         "{}{lag}\nsize      {} in {objects} objects; bases: {bases}{shards}",

@@ -181,7 +181,7 @@ fn load(
         });
     }
     let is_damaged = value.is_err();
-    let bytes = value.map(|value| value.encode()).unwrap_or_default();
+    let bytes = value.map_or_default(|value| value.encode());
     match key.database() {
         Database::MEDIA_TYPES if described_key(&bytes).is_some_and(|key| selection.has(key.as_bytes())) => {
             media_types.push(media_types::encode(&key, &bytes).into());

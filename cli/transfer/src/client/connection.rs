@@ -14,7 +14,7 @@ use super::{Server, host};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default timeout for reads and writes. It is long enough for a server to encode its largest collection.
-pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(120);
+pub(crate) const SILENCE_MAX: Duration = Duration::from_mins(2);
 const WRITE_BYTES: usize = 64 * 1024;
 
 /// An error reply from the server, split into its first word (the code) and the remaining text.

@@ -25,7 +25,7 @@ pub(crate) use self::shards::{SlotMap, covers_once};
 pub(crate) use self::url::{host, is_url, join};
 
 /// How long [`retry`] keeps trying after the first failure.
-const RETRY_FOR: Duration = Duration::from_secs(60);
+const RETRY_FOR: Duration = Duration::from_mins(1);
 const PAUSES: BackoffPolicy = BackoffPolicy::new(Duration::from_millis(20), Duration::from_secs(2), 0.0);
 const SCAN_COUNT: usize = 1000;
 

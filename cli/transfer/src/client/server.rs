@@ -157,7 +157,7 @@ impl Server {
 
 /// Joins what an address says about TLS with the files that options name. Any such file turns TLS on.
 fn load_tls(stated: &mut Stated, of_options: Option<Tls>) -> anyhow::Result<Option<Tls>> {
-    let Files { identity, ca } = of_options.as_ref().map(|tls| tls.files().clone()).unwrap_or_default();
+    let Files { identity, ca } = of_options.as_ref().map_or_default(|tls| tls.files().clone());
     if let Some(Identity { cert, key }) = identity {
         state(&mut stated.cert, cert, "the certificate")?;
         state(&mut stated.key, key, "the private key")?;

@@ -95,7 +95,7 @@ impl Stated {
             return Ok(Self { address, is_socket, ..Self::default() });
         }
         let (scheme, rest) = text.trim().split_once(':').unwrap_or_default();
-        let (scheme, rest) = (&*scheme.to_ascii_lowercase(), rest.strip_prefix("//").unwrap_or(rest));
+        let (scheme, rest) = (&*scheme.to_ascii_lowercase(), rest.trim_prefix("//"));
         ensure!(
             !scheme.contains("sentinel"),
             "Sentinel is not asked: name the primary itself, as redis://HOST:PORT"
@@ -262,7 +262,7 @@ mod tests {
         assert_eq!(stated.is_socket, stated.address.contains('/'), "{text}");
         let [user, password] =
             [stated.user, stated.password].map(|it| String::from_utf8(it.unwrap_or_default()));
-        let database = stated.database.map(|number| format!("/{number}")).unwrap_or_default();
+        let database = stated.database.map_or_default(|number| format!("/{number}"));
         format!("{} {}:{}{database}", stated.address, user.unwrap(), password.unwrap())
     }
 

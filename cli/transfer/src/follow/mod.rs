@@ -30,7 +30,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(3);
 const ARGUMENT_BYTES_MAX: usize = 64 * 1024;
 
 /// How long the first question to the cluster is repeated while that is not ready.
-const START_TIMEOUT: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A stage that an import into a second site has reached.
 #[derive(Clone, PartialEq, Eq, Debug, derive_more::Display)]

@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest wait for an eviction in a cluster that is above its limit. It may have no key that it can evict.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest wait for evictions to end. They never do in a full cache that is in use.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
+const SETTLE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// What the frontends of a cluster say about eviction.
 #[derive(Default, PartialEq, Eq)]

@@ -16,7 +16,7 @@ use tercet_common::{PARTITIONS, WorkerId};
 
 /// A worker that has refused a copy gets no partitions for this long, unless its disk is enlarged. That is long
 /// enough for it to delete what the abandoned copies have left behind, provided that all their replicas are there.
-pub const RETRY_REFUSED_AFTER: Duration = Duration::from_secs(600);
+pub const RETRY_REFUSED_AFTER: Duration = Duration::from_mins(10);
 /// The safety margin on estimates of needed disk space, as a divisor: an estimate is raised by itself divided by this
 /// number.
 const MARGIN_PARTS: u64 = 8;
@@ -175,7 +175,7 @@ fn partitions_held(situation: &Situation<'_>) -> Vec<usize> {
 /// Returns the number of partitions that each of `members` would hold in a ring built from them. The result is empty if
 /// they do not form a valid ring.
 fn shares(members: &[Member], replicas: usize) -> Vec<usize> {
-    Ring::build(members, replicas).map(|ring| ring.replica_counts()).unwrap_or_default()
+    Ring::build(members, replicas).map_or_default(|ring| ring.replica_counts())
 }
 
 /// The members that are neither dead nor being drained.

@@ -1,5 +1,6 @@
 //! Tests of the ring-change planner, on a model of a cluster whose workers join, leave, die and return.
 
+use std::assert_matches;
 use std::cell::RefCell;
 
 use proptest::prelude::*;
@@ -176,7 +177,7 @@ fn a_dead_worker_goes_out_and_comes_back_in() {
 
     let back = rig.worker("w4");
     (back.verdict, back.returns) = (Health::Alive, 1);
-    assert!(matches!(rig.waits(), Wait::Damped { left, .. } if left == JOIN_AFTER));
+    assert_matches!(rig.waits(), Wait::Damped { left, .. } if left == JOIN_AFTER);
     rig.worker("w4").up_for = JOIN_AFTER;
     assert_eq!(rig.run(), [ChangeKind::In(id("w4")), ChangeKind::Complete]);
     let fresh = Rig::of(&["w1", "w2", "w3", "w4"]);
@@ -205,7 +206,7 @@ fn a_spare_that_cannot_be_reached_does_not_come_in() {
     let mut rig = Rig::of(&["w1", "w2", "w3"]);
     rig.worker("w2").verdict = Health::Dead;
     rig.workers.push(Sighting { unreachable_for: Duration::from_secs(1), ..alive("w9") });
-    assert!(matches!(rig.waits(), Wait::NoSpare { .. }));
+    assert_matches!(rig.waits(), Wait::NoSpare { .. });
     rig.worker("w2").verdict = Health::Alive;
     assert_eq!(rig.waits(), Wait::Unreachable { worker: id("w9") });
     rig.worker("w9").unreachable_for = Duration::ZERO;
@@ -221,13 +222,13 @@ fn a_joining_replica_that_cannot_be_reached_is_given_up_and_waits_longer_each_ti
         let Decision::Change(change) = rig.plan() else { panic!() };
         rig.take(*change, &mut Vec::new());
         rig.worker("w9").unreachable_for = UNREACHABLE_AFTER - Duration::from_millis(1);
-        assert!(matches!(rig.waits(), Wait::Copying { .. }));
+        assert_matches!(rig.waits(), Wait::Copying { .. });
         rig.worker("w9").unreachable_for = UNREACHABLE_AFTER;
-        assert!(matches!(rig.plan(), Decision::Change(c) if c.what == ChangeKind::Abort));
+        assert_matches!(rig.plan(), Decision::Change(c) if c.what == ChangeKind::Abort);
         assert_eq!(rig.run(), [ChangeKind::Abort], "looking twice gives it up once");
         assert_eq!(rig.members(), "w1, w2, w3");
         rig.worker("w9").unreachable_for = Duration::ZERO;
-        assert!(matches!(rig.waits(), Wait::NoSpare { .. }));
+        assert_matches!(rig.waits(), Wait::NoSpare { .. });
         rig.now += wait;
     }
     assert_eq!(rig.run(), [ChangeKind::Replace(id("w2")), ChangeKind::Complete]);
@@ -269,7 +270,7 @@ fn two_workers_join_a_ring_of_one_together_or_not_at_all() {
     rig.take(*change, &mut Vec::new());
     rig.copy_all();
     rig.copied.pop_last().unwrap();
-    assert!(matches!(rig.waits(), Wait::Copying { .. }));
+    assert_matches!(rig.waits(), Wait::Copying { .. });
     assert_eq!(rig.config.voters(), [true, false, false]);
 
     rig.worker("w3").verdict = Health::Dead;
@@ -334,7 +335,7 @@ fn a_replacement_is_completed_at_once_or_not_at_all() {
     assert_eq!(rig.waits(), Wait::Copying { partitions: usize::from(tercet_common::PARTITIONS) });
     rig.worker("w9").verdict = Health::Dead;
     let given_up = rig.plan();
-    assert!(matches!(given_up, Decision::Change(c) if c.what == ChangeKind::Abort && c.next.is_stable()));
+    assert_matches!(given_up, Decision::Change(c) if c.what == ChangeKind::Abort && c.next.is_stable());
     rig.worker("w9").verdict = Health::Alive;
     rig.copied.insert(last);
     let Decision::Change(change) = rig.plan() else { panic!() };
@@ -349,9 +350,7 @@ fn partitions_complete_one_by_one_only_while_enough_other_workers_are_alive() {
     rig.take(*change, &mut Vec::new());
     rig.copy_all();
     rig.copied.pop_last().unwrap();
-    assert!(
-        matches!(rig.plan(), Decision::Change(c) if c.what == ChangeKind::Complete && !c.next.is_stable())
-    );
+    assert_matches!(rig.plan(), Decision::Change(c) if c.what == ChangeKind::Complete && !c.next.is_stable());
     rig.worker("w1").verdict = Health::Suspect;
     assert!(matches!(rig.waits(), Wait::Copying { .. }), "w4 could take the majority with it");
 }
@@ -363,7 +362,7 @@ fn a_silent_member_without_partitions_blocks_no_change() {
     assert_eq!(rig.run(), [ChangeKind::Drain(id("w4")), ChangeKind::Complete]);
     rig.worker("w4").verdict = Health::Dead;
     rig.worker("w1").verdict = Health::Dead;
-    assert!(matches!(rig.waits(), Wait::NoSpare { .. }));
+    assert_matches!(rig.waits(), Wait::NoSpare { .. });
     rig.workers.push(alive("w9"));
     assert_eq!(rig.run(), [ChangeKind::Replace(id("w1")), ChangeKind::Complete]);
     assert_eq!(rig.members(), "w2, w3, w9");
@@ -399,7 +398,7 @@ fn two_suspects_stop_everything() {
     let mut rig = Rig::of(&["w1", "w2", "w3", "w4", "w5", "w6", "w7"]);
     rig.worker("w4").verdict = Health::Dead;
     rig.worker("w1").verdict = Health::Suspect;
-    assert!(matches!(rig.waits(), Wait::Suspected { .. }));
+    assert_matches!(rig.waits(), Wait::Suspected { .. });
 }
 
 #[test]
@@ -407,7 +406,7 @@ fn rebalancing_waits_until_no_worker_is_suspected() {
     let mut rig = Rig::of(&["w1", "w2", "w3", "w4"]);
     rig.workers.push(alive("w5"));
     rig.worker("w2").verdict = Health::Suspect;
-    assert!(matches!(rig.waits(), Wait::TooManySuspected { .. }));
+    assert_matches!(rig.waits(), Wait::TooManySuspected { .. });
     rig.worker("w2").verdict = Health::Alive;
     assert_eq!(rig.run(), [ChangeKind::In(id("w5")), ChangeKind::Complete]);
     assert_eq!(rig.members(), "w1, w2, w3, w4, w5");
@@ -466,7 +465,7 @@ fn a_worker_that_was_told_to_leave_may_stay_after_all() {
 fn a_worker_cannot_leave_when_too_few_would_stay() {
     let mut rig = Rig::of(&["w1", "w2", "w3"]);
     rig.config = mark(&rig.config, &id("w3"), true).unwrap().next;
-    assert!(matches!(rig.waits(), Wait::NoSpare { .. }));
+    assert_matches!(rig.waits(), Wait::NoSpare { .. });
     rig.workers.push(alive("w4"));
     assert_eq!(
         rig.run(),
@@ -516,7 +515,7 @@ fn a_member_never_heard_of_is_given_time() {
         })
     };
     assert_eq!(planned(UNHEARD_AFTER - Duration::from_millis(1)), Decision::Rest);
-    assert!(matches!(planned(UNHEARD_AFTER), Decision::Change(c) if c.what == ChangeKind::Out(id("w4"))));
+    assert_matches!(planned(UNHEARD_AFTER), Decision::Change(c) if c.what == ChangeKind::Out(id("w4")));
 }
 
 proptest! {

@@ -114,7 +114,7 @@ fn all_listed_workers_form_at_once_with_the_data_that_they_have() {
 fn no_cluster_is_founded_until_every_listed_worker_is_trusted_and_empty() {
     let mut cluster = Cluster::new(&[1, 2, 3, 4], &[1, 2, 3, 9]);
     cluster.work();
-    cluster.now += Duration::from_secs(3_600);
+    cluster.now += Duration::from_hours(1);
     cluster.proposer.tick(cluster.now);
     cluster.join(4, RegisterState::default());
     cluster.proposer.trust(&voter(4), false, cluster.now);

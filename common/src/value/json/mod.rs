@@ -257,7 +257,7 @@ impl Json {
                 open.pop();
             }
             // Only the references of a damaged document can form a cycle.
-            intact((out.len() <= len_max + 1 && open.len() <= DEPTH_MAX).then_some(()).ok_or(Damaged));
+            intact((out.len() <= len_max + 1 && open.len() <= DEPTH_MAX).ok_or(Damaged));
         }
         out.pop();
         Text(out.into())

@@ -183,6 +183,8 @@ impl Flusher {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::tests::parts::{group, key, ms, refused, row, stored, workers};
 
@@ -191,7 +193,7 @@ mod tests {
         let mut flusher = Flusher::default();
         assert_eq!([(); 2].map(|()| flusher.request(Box::new(drop), ms(0), ms(100))), [true, false]);
         flusher.begin((row(1).ballot, VectorClock::new()), &group());
-        assert!(matches!(flusher.send(&workers()), Some(Action::SendFlush { to, .. }) if to.len() == 3));
+        assert_matches!(flusher.send(&workers()), Some(Action::SendFlush { to, .. }) if to.len() == 3);
         flusher
     }
 
@@ -203,7 +205,7 @@ mod tests {
         assert_eq!(flusher.answered(1, 1, stored()), Some(Action::EndFlush(Ok(()))));
         let (chosen, late) = flusher.end(key("k").partition(), &group(), &Ok(()), &mut out);
         assert_eq!((chosen, late.len(), out.completions.len()), (Some(row(1).ballot.promise()), 1, 2));
-        assert!(matches!(out.missed[..], [(2, Missed::Flush { .. })]));
+        assert_matches!(out.missed[..], [(2, Missed::Flush { .. })]);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Tests of reads from the owner cache, and of their read-index checks.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use tercet_common::{Content, ReplicaReply, ReplicaRequest, UnixMillis};
@@ -391,7 +392,7 @@ fn an_expired_version_is_not_answered_from_memory() {
     world.run_all();
     world.pass(Duration::from_secs(1), |_| false);
     assert_eq!(seen(&get), None);
-    assert!(matches!(world.replicas[0].rows[&key(KEY)].content, Content::Tombstone));
+    assert_matches!(world.replicas[0].rows[&key(KEY)].content, Content::Tombstone);
 }
 
 #[test]

@@ -181,7 +181,7 @@ fn an_idle_filter_gives_its_memory_back_when_most_of_its_keys_are_gone() {
     let names = fill(&mut world, 0, 10);
     for (nth, name) in names.iter().take(6).enumerate() {
         assert!(is_absent(&mut world, KEY), "after {nth} deletions");
-        world.now += Duration::from_secs(60);
+        world.now += Duration::from_mins(1);
         delete(&mut world, 0, name);
         world.run_all();
     }

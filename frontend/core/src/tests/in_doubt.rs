@@ -31,7 +31,7 @@ fn compared(world: &mut World, fence: Promise) {
 /// Makes uncertain writes that only the first replica stores.
 fn leave(world: &mut World, names: &[String]) {
     let answers: Vec<_> = names.iter().map(|name| world.set(0, name, "v")).collect();
-    world.pass(Duration::from_secs(60), |packet| to(1)(packet) || to(2)(packet));
+    world.pass(Duration::from_mins(1), |packet| to(1)(packet) || to(2)(packet));
     assert!(answers.iter().all(|answer| answer.take() == Some(Err(OpError::Uncertain))));
 }
 

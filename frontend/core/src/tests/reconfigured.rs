@@ -1,5 +1,6 @@
 //! Tests of the core during ring changes, with one test for each rule.
 
+use std::assert_matches;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -378,10 +379,10 @@ fn a_put_of_an_earlier_epoch_that_did_not_arrive_is_missed() {
     let gone = Group::stable(Epoch(2), [0, 1, 2, 3]);
     change(&mut world, &gone);
     world.deliver(third.clone());
-    assert!(matches!(
+    assert_matches!(
         world.wire.as_slice(),
         [Packet::Reply { reply: ReplicaReply::Refused(Refusal::Epoch { current: Epoch(2) }), .. }]
-    ));
+    );
     world.run_all();
     assert_eq!(std::mem::take(&mut world.cores[0].out.missed), [(2, Missed::Key(key(K)))]);
 }

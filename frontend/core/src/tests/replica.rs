@@ -225,7 +225,7 @@ impl Replica {
                 ReplicaReply::Stored
             }
             ReplicaRequest::Promises { since, lease } => {
-                let lease = lease.map(|lease| lease.length).unwrap_or_default();
+                let lease = lease.map_or_default(|lease| lease.length);
                 let news = self.raised_at.iter().filter(|(_, at)| **at > since);
                 let raised = news.map(|(id, _)| (*id, self.promises[id])).collect();
                 ReplicaReply::Promises(Promises { since, upto: self.raised, raised, lease })

@@ -1,5 +1,6 @@
 //! Tests that a temporary obstacle only delays a write, and causes no error before the write's deadline.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use tercet_common::{Epoch, Incarnation, Promise, Refusal, Term};
@@ -200,7 +201,7 @@ fn a_slow_worker_that_nobody_needs_times_out() {
     let mut world = world_with_deferred_puts();
     let set = world.set(0, K, "2");
     pause(&mut world, &[2], TUNING.replica_timeout * 2);
-    assert!(matches!(set.take(), Some(Ok(_))));
+    assert_matches!(set.take(), Some(Ok(_)));
     world.with(0, |core| assert_eq!(core.in_flight(), (0, 0, 0)));
 }
 

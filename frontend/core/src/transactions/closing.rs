@@ -63,6 +63,7 @@ impl Gate {
 
 #[cfg(test)]
 mod tests {
+
     use super::super::testing::{Outcomes, core, key, millis};
     use super::*;
 

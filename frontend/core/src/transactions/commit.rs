@@ -413,6 +413,7 @@ impl Stager {
 
 #[cfg(test)]
 mod tests {
+
     use super::super::lock_queue::Rank;
     use super::super::record::Record;
     use super::super::testing::{core, key, millis, pin_loaded};

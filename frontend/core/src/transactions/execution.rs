@@ -158,8 +158,7 @@ impl Transactions {
             KeyAction::Unpin => self.entries.unpin_if_unused(cores, at, self.tap.is_open()),
             KeyAction::Run(id) => self.run(cores, id),
             KeyAction::Applied(id) => {
-                let (ballot, clock) =
-                    entry.row().map(|row| (row.ballot, row.clock.clone())).unwrap_or_default();
+                let (ballot, clock) = entry.row().map_or_default(|row| (row.ballot, row.clock.clone()));
                 self.finish(cores, id, Ok(Written { ballot, clock, ..self.log.written().clone() }));
             }
             KeyAction::Fail(id, error) => self.finish(cores, id, Err(error.into())),

@@ -307,6 +307,7 @@ fn put_of_held(step: &LoggedStep) -> Option<Write> {
 
 #[cfg(test)]
 mod tests {
+
     use super::super::testing::{batch, key, row};
     use super::*;
 

@@ -205,7 +205,7 @@ impl Core {
     }
 
     pub(super) fn wake_waiting(&mut self, id: PartitionId) {
-        for queue in self.partitions.get_mut(id).map(Partition::wake_all).unwrap_or_default() {
+        for queue in self.partitions.get_mut(id).map_or_default(Partition::wake_all) {
             self.advance(queue, None);
         }
     }

@@ -108,7 +108,7 @@ impl Backlog {
     pub(crate) fn read(&self, from: &Position) -> Option<Bytes> {
         let rest =
             |chunk: &Chunk| chunk.bytes.slice(chunk.bytes.len() - (chunk.end - from.offset) as usize..);
-        self.has(from).then(|| self.chunk_after(from.offset).map(rest).unwrap_or_default())
+        self.has(from).then(|| self.chunk_after(from.offset).map_or_default(rest))
     }
 
     /// The time of the last heartbeat before this offset.

@@ -24,7 +24,7 @@ use crate::snapshot::Snapshot;
 use crate::stream::{Channel, Stream};
 
 /// How long a follower may acknowledge nothing before it is disconnected. This is Redis's default for `repl-timeout`.
-pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(60);
+pub(crate) const SILENCE_MAX: Duration = Duration::from_mins(1);
 
 /// A follower's PSYNC request, together with the options that it has set with REPLCONF beforehand.
 pub struct Request {

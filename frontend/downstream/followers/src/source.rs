@@ -165,7 +165,7 @@ impl Source {
 
     pub fn overview(&self) -> Overview {
         let state = self.state.lock();
-        let channels = state.stream.as_deref().map(Stream::channels).unwrap_or_default();
+        let channels = state.stream.as_deref().map_or_default(Stream::channels);
         let bytes = channels.iter().map(|channel| channel.backlog.borrow().len()).sum();
         let backlog = channels
             .first()

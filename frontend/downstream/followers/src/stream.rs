@@ -31,7 +31,7 @@ const GATHERING: Duration = Duration::from_millis(10);
 pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// How long a backlog is kept after its last follower has left, so that the follower can return without a new
 /// snapshot.
-pub(crate) const UNUSED_MAX: Duration = Duration::from_secs(10 * 60);
+pub(crate) const UNUSED_MAX: Duration = Duration::from_mins(10);
 const KEYS_AT_ONCE: usize = 256;
 /// The most keys that the log names as left out of the stream in one dialect.
 const NAMED_MAX: usize = 100;

@@ -1,5 +1,6 @@
 //! Stores that are copied, moved and restarted, and one place that they all want.
 
+use std::assert_matches;
 use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
@@ -130,7 +131,7 @@ fn a_copy_elsewhere_takes_a_new_identity_and_is_refused_although_the_original_ha
         copy.run(&mut place, 100).unwrap_err();
         copy.on_other_servers().refused(&place);
         let unclaimed = copy.claimant().claim(Found::Unclaimed { renewed_at: None }, Duration::ZERO);
-        assert!(matches!(unclaimed, Err(Denial::Refused(_))));
+        assert_matches!(unclaimed, Err(Denial::Refused(_)));
 
         let mut own = None;
         copy.run(&mut own, 3).unwrap();

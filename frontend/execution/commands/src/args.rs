@@ -236,7 +236,7 @@ pub fn quoted_to(word: &[u8], max: usize) -> Cow<'_, str> {
 /// Parses a signed 64-bit integer as strictly as Redis's `string2ll`: without spaces, a plus sign or leading
 /// zeros.
 pub fn parse_i64(text: &[u8]) -> Option<i64> {
-    let digits = text.strip_prefix(b"-").unwrap_or(text);
+    let digits = text.trim_prefix(b"-");
     // Nineteen digits cannot overflow the magnitude.
     if digits.len() > 19 || !matches!(digits, [b'1'..=b'9', ..]) {
         return (text == b"0").then_some(0);

@@ -88,7 +88,7 @@ mod tests {
         tokio::time::advance(Duration::from_secs(2)).await;
         scheduler.report(job, 0, Backlog::of(3));
         assert_eq!(row(), "flushed-keys|f1|running|25%|6 s|");
-        scheduler.pause(job, Duration::from_secs(3_600));
+        scheduler.pause(job, Duration::from_hours(1));
         assert_eq!(row(), "flushed-keys|f1|paused for 60 min|25%||the end of its pause");
         scheduler.report(job, 0, Backlog::urgent(1.0));
         assert_eq!(row(), "flushed-keys|f1|urgent, despite its pause|||");

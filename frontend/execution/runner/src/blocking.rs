@@ -31,7 +31,7 @@ use super::{Failure, Pending};
 
 /// The longest delay of a blocked client's alarm. A client that would wait longer checks its keys in between, so
 /// that no sum of times overflows.
-const ALARM_DELAY_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+const ALARM_DELAY_MAX: Duration = Duration::from_hours(24);
 /// The number of keys from which blocking calls take turns to check them. Thousands of job workers may arrive together,
 /// and their checks would otherwise hold the thread for seconds.
 const MANY_KEYS: usize = 16;

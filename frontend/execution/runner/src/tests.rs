@@ -1,5 +1,6 @@
 //! Tests of the runner's routes, over engines in memory.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -57,7 +58,7 @@ fn one_key_is_written_read_changed_and_deleted() {
     };
     assert_eq!(run(add_member()), Reply::Integer(1));
     let stored = coordinator.get(key("z")).now_or_never().unwrap().unwrap().unwrap();
-    assert!(matches!(&stored.content, Content::Value { data_type: DataType::SortedSet, .. }));
+    assert_matches!(&stored.content, Content::Value { data_type: DataType::SortedSet, .. });
     let delete = |name| {
         Call::update(key(name), |view| {
             view.delete(0);
@@ -535,6 +536,6 @@ async fn a_transaction_that_gets_no_place_for_a_slow_call_is_refused_and_changes
     while !refused.is_finished() {
         tokio::time::advance(std::time::Duration::from_secs(1)).await;
     }
-    assert!(matches!(refused.await.unwrap(), Err(crate::Failure::Op(OpError::Busy(Busy::Threads)))));
+    assert_matches!(refused.await.unwrap(), Err(crate::Failure::Op(OpError::Busy(Busy::Threads))));
     assert!(coordinator.get(written).await.unwrap().is_none());
 }

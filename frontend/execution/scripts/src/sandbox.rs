@@ -216,7 +216,7 @@ fn explain(lua: &Lua, error: Value) -> mlua::Result<Table> {
                 Value::Nil => "nil".into(),
                 Value::Boolean(value) => value.to_string().into_bytes(),
                 Value::String(_) | Value::Integer(_) | Value::Number(_) => {
-                    lua.coerce_string(error)?.map(|text| text.as_bytes().to_vec()).unwrap_or_default()
+                    lua.coerce_string(error)?.map_or_default(|text| text.as_bytes().to_vec())
                 }
                 other => format!("(a {} value)", type_name(other)).into_bytes(),
             };

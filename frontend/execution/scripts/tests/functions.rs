@@ -2,6 +2,7 @@
 
 mod support;
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -44,7 +45,7 @@ fn functions_get_keys_and_arguments() {
     let mut sandbox = sandbox();
     for _ in 0..2 {
         let outcome = sandbox.call(&library, "count", &[], &[], 0, Data::new());
-        assert!(matches!(outcome, ScriptOutcome::Replied(tercet_commands::Reply::Integer(1))), "{outcome:?}");
+        assert_matches!(outcome, ScriptOutcome::Replied(tercet_commands::Reply::Integer(1)));
     }
     assert!(call(&library, "late").contains("attempt to call field 'register_function' (a nil value)"));
     assert!(call(&library, "b").contains("nonexistent global variable 'count'"));

@@ -2,6 +2,8 @@
 
 mod support;
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use support::{eval, sandbox};
 use tercet_scripts::{Script, ScriptOutcome, Stop};
@@ -109,7 +111,7 @@ fn a_host_can_end_a_script() {
     let host = std::sync::Arc::new(parking_lot::Mutex::new(Busy));
     let script = Script::new("while true do pcall(redis.call, 'get', 'x') end".into()).unwrap();
     let outcome = sandbox.eval(&script, &[], &[], 0, host);
-    assert!(matches!(outcome, ScriptOutcome::Stopped(Stop::Host)), "{outcome:?}");
+    assert_matches!(outcome, ScriptOutcome::Stopped(Stop::Host));
     assert_eq!(eval(&mut sandbox, "return redis.call('get', KEYS[1])"), "\"abc\"");
 }
 

@@ -65,7 +65,6 @@ impl Reserved {
 
     pub fn add(&mut self, budget: &Budget, amount: usize) -> Result<(), OpError> {
         self.grow_to(budget, self.amount.saturating_add(amount), budget.max)
-            .then_some(())
             .ok_or(OpError::Busy(Busy::Memory))
     }
 
@@ -74,7 +73,7 @@ impl Reserved {
     pub fn add_leaving_room(&mut self, budget: &Budget, amount: usize) -> Result<(), OpError> {
         let own = self.amount.saturating_add(amount);
         let limit = (budget.max - margin(own, budget.max)).max(own).min(budget.max);
-        self.grow_to(budget, own, limit).then_some(()).ok_or(OpError::Busy(Busy::Memory))
+        self.grow_to(budget, own, limit).ok_or(OpError::Busy(Busy::Memory))
     }
 
     /// Makes the share exactly `amount`, and returns whether the budget has room for that.

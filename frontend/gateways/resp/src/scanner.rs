@@ -297,8 +297,7 @@ impl Scanner {
     fn inline(&mut self, buf: &mut BytesMut) -> Result<bool, ProtocolError> {
         let Some(end) = self.find(buf, b'\n', ProtocolError::InlineTooLong)? else { return Ok(false) };
         let line = &buf[..end];
-        self.args =
-            inline::split(line.strip_suffix(b"\r").unwrap_or(line)).ok_or(ProtocolError::UnbalancedQuotes)?;
+        self.args = inline::split(line.trim_suffix(b"\r")).ok_or(ProtocolError::UnbalancedQuotes)?;
         buf.advance(end + 1);
         Ok(true)
     }

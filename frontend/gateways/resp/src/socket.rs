@@ -36,7 +36,7 @@ pub const PIPELINE_TOO_LONG: &str = "BUSY too many commands were sent without re
 /// The time within which a client whose output is stalled must read or send [`PROGRESS_BYTES`], or be
 /// disconnected. So a slow line may carry large values, but a client that takes a byte now and then may not
 /// stay.
-const SLOW_READER_TIMEOUT: Duration = Duration::from_secs(60);
+const SLOW_READER_TIMEOUT: Duration = Duration::from_mins(1);
 const PROGRESS_BYTES: usize = 1024 * 1024;
 /// The limit on the input that a socket reads ahead, in bytes for each second in which its client has read
 /// nothing. So a client that does read, but more slowly than it sends, is slowed down by TCP and does not use

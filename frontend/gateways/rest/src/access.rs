@@ -144,7 +144,7 @@ impl Access {
     }
 
     fn answers_to(&self, host: &str, is_loopback: bool) -> bool {
-        let name = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
+        let name = host.trim_suffix('.').to_ascii_lowercase();
         let matches =
             |allowed: &str| allowed.strip_prefix('*').map_or(name == allowed, |end| name.ends_with(end));
         // Containers call each other by names without a dot, which nobody can register.

@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     const KIB: usize = 1024;
-    const LONG: Duration = Duration::from_secs(3600);
+    const LONG: Duration = Duration::from_hours(1);
 
     fn chunked(chunks: &[&'static [u8]]) -> Body {
         let chunks: Vec<_> = chunks.iter().map(|c| Ok::<_, std::io::Error>(Bytes::from_static(c))).collect();

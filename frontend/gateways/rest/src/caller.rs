@@ -92,7 +92,7 @@ impl Caller {
     /// Releases the request's hold on its shard, so that an endless answer does not keep the shard from
     /// moving. The returned future is ready when the shard begins to leave.
     pub(super) fn drop_guard(&mut self) -> impl Future<Output = ()> + use<> {
-        let leaving = self.guard().map(|guard| guard.shard.leaving.clone()).unwrap_or_default();
+        let leaving = self.guard().map_or_default(|guard| guard.shard.leaving.clone());
         self.arrival = None;
         leaving.cancelled_owned()
     }

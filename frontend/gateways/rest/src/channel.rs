@@ -31,7 +31,7 @@ pub(super) struct Channel {
 
 impl Channel {
     pub(super) fn open(caller: &Caller, database: Database) -> Self {
-        let arrival = caller.arrival.as_ref().map(Arc::downgrade).unwrap_or_default();
+        let arrival = caller.arrival.as_ref().map_or_default(Arc::downgrade);
         Self { exchange: caller.exchange(database), arrival, held: caller.app.answer_memory() }
     }
 

@@ -113,7 +113,7 @@ fn parse_line(line: &str) -> Option<Tags> {
     }
     let mut tags = Vec::new();
     loop {
-        let (opaque, tail) = rest.strip_prefix("W/").unwrap_or(rest).strip_prefix('"')?.split_once('"')?;
+        let (opaque, tail) = rest.trim_prefix("W/").strip_prefix('"')?.split_once('"')?;
         tags.push(opaque.to_owned());
         let tail = tail.trim_start();
         if tail.is_empty() {

@@ -116,7 +116,7 @@ impl ShardedRequest {
             only_reads: api::only_reads(&head),
             may_have_written: Arc::default(),
             has_receipt: caller.idempotency.is_some(),
-            shard_timeout: app.coordinator.shards().map(|shards| shards.patience).unwrap_or_default(),
+            shard_timeout: app.coordinator.shards().map_or_default(|shards| shards.patience),
             head,
         };
         Ok(Self { caller, forwarder, whole })

@@ -38,7 +38,7 @@ const HEADERS_MAX: usize = 100;
 const BUFFER_BYTES_MAX: usize = 128 * 1024;
 /// The time within which a request's head must arrive, counted from the end of the previous response. It
 /// therefore ends idle connections too.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
+const HEAD_TIMEOUT: Duration = Duration::from_mins(1);
 
 const TLS_REQUIRED: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\n\r\n\

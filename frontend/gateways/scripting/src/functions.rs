@@ -199,6 +199,8 @@ impl Host for Loading {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
@@ -213,10 +215,7 @@ mod tests {
             functions.refresh().await,
             functions.catalog().await.map(drop),
         ] {
-            assert!(matches!(
-                refused,
-                Err(Failure::Op(tercet_coordinator::OpError::Busy(Busy::Definitions)))
-            ));
+            assert_matches!(refused, Err(Failure::Op(tercet_coordinator::OpError::Busy(Busy::Definitions))));
         }
     }
 }

@@ -37,7 +37,7 @@ const TASK_BYTES: usize = 16 * 1024;
 const FLUSH_PAGE_KEYS: usize = 1_000;
 /// How long a script is stored that was only ever sent with EVAL. Some applications generate a new
 /// text for every call, and those must not fill the disks.
-const EVAL_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
+const EVAL_LIFETIME: Duration = Duration::from_hours(24);
 /// How many scripts of EVAL a frontend stores in each [`EVAL_LIFETIME`]. Further ones run all the same, and stay only in
 /// the cache, as in Redis.
 const EVALS_MAX: usize = 100_000;
@@ -357,6 +357,8 @@ fn key(sha: &str) -> Result<Key, CommandError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn new_scripts() -> Arc<Scripts> {
@@ -418,10 +420,7 @@ mod tests {
             scripts.flush().await,
             scripts.refresh(false).await,
         ] {
-            assert!(matches!(
-                refused,
-                Err(Failure::Op(tercet_coordinator::OpError::Busy(Busy::Definitions)))
-            ));
+            assert_matches!(refused, Err(Failure::Op(tercet_coordinator::OpError::Busy(Busy::Definitions))));
         }
     }
 }

@@ -244,6 +244,6 @@ impl Session {
 
 /// Makes a blocking call check its permissions again each time it is woken.
 pub(super) fn guard(account: Arc<Account>, entry: &'static Entry, words: Vec<Bytes>, call: Call) -> Call {
-    let database = call.keys.first().map(|used| used.key.database()).unwrap_or_default();
+    let database = call.keys.first().map_or_default(|used| used.key.database());
     call.checked_by(move || account.check(entry, &words, database).map_err(|it| it.error(&account.name)))
 }

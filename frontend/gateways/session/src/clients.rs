@@ -23,7 +23,7 @@ use tercet_users::DEFAULT_USER;
 use tokio::sync::{Notify, oneshot};
 
 /// The TCP keepalive time of clients' connections, which is the default of Redis's `tcp-keepalive`.
-pub const KEEPALIVE: Duration = Duration::from_secs(300);
+pub const KEEPALIVE: Duration = Duration::from_mins(5);
 
 /// The two ends of a client's connection, and the listener and standby through which it came.
 #[derive(Debug, Clone, Default)]
@@ -465,7 +465,7 @@ mod tests {
 
     #[test]
     fn clients_are_registered_until_their_guard_is_dropped() {
-        let clients = Arc::new(Clients::new(Hub::default()));
+        let clients = Arc::new(Clients::new(Hub::default(), usize::MAX));
         let first = clients.enter(Peer::default());
         let second = clients.enter(Peer::default());
         assert_eq!(clients.all().iter().map(|c| c.id).collect::<Vec<_>>(), [1, 2]);

@@ -13,7 +13,7 @@ pub enum Scope {
 }
 
 /// The longest pause, so that a slip of the finger does not stop a store for good.
-pub const PAUSE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+pub const PAUSE_MAX: Duration = Duration::from_hours(24);
 
 #[derive(Default)]
 pub struct Pause {

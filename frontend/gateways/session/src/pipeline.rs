@@ -266,6 +266,8 @@ impl Pipeline {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn slot(footprint: Footprint) -> Slot {
@@ -289,7 +291,7 @@ mod tests {
 
     fn pop(pipeline: &mut Pipeline) {
         let mut cx = Context::from_waker(std::task::Waker::noop());
-        assert!(matches!(pipeline.poll_front(&mut cx), Poll::Ready(Some(_))));
+        assert_matches!(pipeline.poll_front(&mut cx), Poll::Ready(Some(_)));
     }
 
     #[test]

@@ -58,7 +58,7 @@ impl Replies {
     /// Counts an error reply: as failed if the cluster is at fault, and as served if it answers a mistake of the
     /// client.
     pub(crate) fn error(&self, line: &str) {
-        let line = line.strip_prefix("EXECABORT Transaction discarded because of: ").unwrap_or(line);
+        let line = line.trim_prefix("EXECABORT Transaction discarded because of: ");
         match FAILURES.iter().find(|start| line.starts_with(*start)) {
             Some(start) => self.failed(start.trim_end()),
             None => self.served(),

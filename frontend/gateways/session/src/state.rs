@@ -311,7 +311,7 @@ impl Session {
         }
         self.end_multi(entry);
         let line = error.line();
-        let reason = line.strip_prefix("ERR ").unwrap_or(&line);
+        let reason = line.trim_prefix("ERR ");
         CommandError::text(format!("EXECABORT Transaction discarded because of: {reason}"))
     }
 

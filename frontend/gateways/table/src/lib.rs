@@ -398,6 +398,7 @@ fn unknown_subcommand(container: &str, sub: &[u8]) -> CommandError {
 
 #[cfg(test)]
 mod tests {
+
     use tercet_commands::{KeyFlags, KeySpec, Keys, Syntax, Tips};
 
     use super::*;

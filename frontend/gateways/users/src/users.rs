@@ -22,7 +22,7 @@ use super::excerpt::{Names, Sections};
 use super::format::{self, Directory, Stored};
 use super::log::Log;
 use super::user::hash;
-use super::{DEFAULT_USER, Denial, PasswordSetting, Request, SettingDates, User};
+use super::{DEFAULT_USER, Denial, PasswordSetting, Passwords, Request, SettingDates, User};
 use crate::kept::KeptSettings;
 
 /// How long a diagnostic request waits for the stored users.
@@ -142,15 +142,12 @@ impl Users {
         *self.dates.write() = dates;
     }
 
-    /// Whether the users in force already do what another process's `password` setting asks for: `default` has that
-    /// password or is disabled, or the setting has been overridden. The process has read it at `read_at`, and
-    /// `is_its_hash` recognizes its hash.
-    pub fn cover_password(&self, read_at: UnixMillis, is_its_hash: impl Fn(&str) -> bool) -> bool {
-        let last = self.stored.read().as_deref().and_then(format::last_setting);
+    /// Returns the facts about the passwords that `default` has at present.
+    pub fn passwords(&self) -> Passwords {
+        let setting = self.stored.read().as_deref().and_then(format::last_setting);
         let default = self.default.user();
-        !default.is_enabled()
-            || default.password_hashes().any(&is_its_hash)
-            || !format::is_new(last.as_ref(), read_at, is_its_hash)
+        let hashes = default.password_hashes().map(str::to_owned).collect();
+        Passwords { is_enabled: default.is_enabled(), hashes, setting }
     }
 
     pub fn kept(&self) -> &KeptSettings {
@@ -278,7 +275,7 @@ impl Users {
             let edited = tercet_runner::offload(move || {
                 let (mut sections, names) = this.divide(document.bytes.as_deref(), names);
                 let mut stored = this.decode(Some(&sections.excerpt(&names)))?;
-                let output = edit(&mut stored.users)?;
+                let output = stored.edit(UnixMillis::now(), edit)?;
                 let (excerpt, before) = (format::encode(&stored), sections.len());
                 sections.replace(&names, &excerpt);
                 if sections.len() > before.max(USERS_MAX) {
@@ -392,6 +389,8 @@ impl Users {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
@@ -404,7 +403,7 @@ mod tests {
         users.load().await.unwrap();
         let _endless = users.changing.enter().await;
         for refused in [users.change(|_| Ok(())).await, users.refresh().await] {
-            assert!(matches!(refused, Err(Failure::Op(OpError::Busy(Busy::Definitions)))));
+            assert_matches!(refused, Err(Failure::Op(OpError::Busy(Busy::Definitions))));
         }
     }
 }

@@ -150,7 +150,7 @@ pub(crate) fn is_within(definition: &Definition, shard: Partitions) -> bool {
 /// Reads the encoded catalog of search indexes, in the form in which backups keep it. The result is empty if
 /// there is no index.
 pub async fn dump(coordinator: &Coordinator) -> Result<Bytes, OpError> {
-    Ok(coordinator.get(names::indexes()).await?.as_deref().map(data_of).unwrap_or_default())
+    Ok(coordinator.get(names::indexes()).await?.as_deref().map_or_default(data_of))
 }
 
 /// Applies `edit` to the stored catalog of search indexes, by compare-and-set. If somebody else changes the
@@ -168,7 +168,7 @@ pub(crate) async fn change(
             return Ok(());
         }
         let replaced = coordinator.write(names::indexes(), false, move |row, _| {
-            let is_same = row.map(data_of).unwrap_or_default() == stored;
+            let is_same = row.map_or_default(data_of) == stored;
             (if is_same { Change::Write(content.clone()) } else { Change::Keep }, is_same)
         });
         if replaced.await?.1 {
@@ -209,6 +209,7 @@ pub async fn drop_flushed(coordinator: &Coordinator) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     #[test]

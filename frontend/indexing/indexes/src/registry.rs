@@ -178,7 +178,7 @@ impl Indexes {
     /// gone. `then` runs on the updated cache before anybody else sees it. The caller must hold `refreshing`.
     async fn refresh(&self, then: impl FnOnce(&mut Known)) -> Result<Arc<Catalog>, Failure> {
         let row = self.coordinator.get(names::indexes()).await?;
-        let catalog = Arc::new(Catalog::decode(&row.as_deref().map(data_of).unwrap_or_default())?);
+        let catalog = Arc::new(Catalog::decode(&row.as_deref().map_or_default(data_of))?);
         let is_current = |definition: &Definition| catalog.find(definition.name()) == Some(definition);
         self.cursors.retain(is_current);
         let mut known = self.known.lock();
@@ -329,6 +329,8 @@ impl Indexes {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
@@ -338,9 +340,9 @@ mod tests {
             Coordinator::new(tercet_coordinator::memory::MemoryEngine::new()),
         );
         let _endless = indexes.refreshing.enter().await;
-        assert!(matches!(
+        assert_matches!(
             indexes.change(None, |_| Ok(())).await,
             Err(Failure::Op(tercet_coordinator::OpError::Busy(Busy::Definitions)))
-        ));
+        );
     }
 }

@@ -206,7 +206,7 @@ impl Source for ShardSource {
     }
 
     fn scheduler(&self) -> Scheduler {
-        self.0.upgrade().map(|archive| archive.context.hub.scheduler().clone()).unwrap_or_default()
+        self.0.upgrade().map_or_default(|archive| archive.context.hub.scheduler().clone())
     }
 
     fn list(&self, from: RowId, step: &Step) -> Answer<'_, (Vec<Key>, Option<RowId>)> {
@@ -292,7 +292,7 @@ mod tests {
 
     #[tokio::test]
     async fn nothing_may_be_trimmed_before_the_retention_is_known_or_after_the_tenure() {
-        let ((_shard, archive), hour) = (archive(None).await, Duration::from_secs(3_600));
+        let ((_shard, archive), hour) = (archive(None).await, Duration::from_hours(1));
         let source = ShardSource(Arc::downgrade(&archive));
         assert_eq!(source.longest_retention(), Duration::MAX);
         archive.keep_for(hour);

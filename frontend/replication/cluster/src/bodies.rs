@@ -365,8 +365,7 @@ impl Bodies {
         let (config, workers) = (&self.context.config, &self.workers);
         let mut tries = Tries::new(config.request_timeout);
         loop {
-            let mut replicas =
-                workers.group(key.partition()).map(|group| group.everyone()).unwrap_or_default();
+            let mut replicas = workers.group(key.partition()).map_or_default(|group| group.everyone());
             let fastest = *source.lock();
             replicas.sort_by_key(|worker| Some(*worker) != fastest);
             let is_complete = replicas.iter().all(|worker| workers.client(*worker).is_some());

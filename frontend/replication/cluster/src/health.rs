@@ -20,7 +20,7 @@ use crate::roster::{Peer, RingState};
 const COMMIT_TIME_MAX: Duration = Duration::from_secs(2);
 /// How long a silent worker still counts as a replica with free disk space. So its restart stops no
 /// writes, even if another replica's disk is short of space.
-const RESTART_TIME_MAX: Duration = Duration::from_secs(120);
+const RESTART_TIME_MAX: Duration = Duration::from_mins(2);
 
 /// Marks each worker's link as healthy or not from its last heartbeat, and records whether
 /// disks are too full for the data to grow.

@@ -26,7 +26,7 @@ use crate::transactor::Transactor;
 use crate::workers::Workers;
 
 /// A change feed counts as open for this long after it has looked at the journals.
-const FEED_OPEN_FOR: Duration = Duration::from_secs(60);
+const FEED_OPEN_FOR: Duration = Duration::from_mins(1);
 
 /// Serves change feeds, and keeps what they need between two looks at the journals.
 ///

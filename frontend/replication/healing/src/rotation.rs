@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn a_step_of_the_clock_causes_one_round_at_most() {
-        let mut rotation = Rotation::new(Duration::from_secs(3_600)).unwrap();
+        let mut rotation = Rotation::new(Duration::from_hours(1)).unwrap();
         let due = [0, 1, 1 << 40, 0, 4_000].map(|wall| rotation.due(Duration::MAX, UnixMillis(wall)).len());
         assert_eq!(due, [1, 0, 1_024, 0, 1]);
         assert!(Rotation::new(Duration::ZERO).is_none());

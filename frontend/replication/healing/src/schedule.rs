@@ -144,11 +144,11 @@ const SCRUBS_AT_ONCE: usize = 4;
 /// the time before it. The wait doubles with each scrub that leaves damage, because such a scrub renews the
 /// partition's term.
 const RESCRUB_AFTER: Duration = Duration::from_secs(2);
-const RESCRUB_AFTER_MAX: Duration = Duration::from_secs(300);
+const RESCRUB_AFTER_MAX: Duration = Duration::from_mins(5);
 /// The longest time for which a collection, a routine scrub or a partition's first routine comparison is set aside.
-const SET_ASIDE_MAX: Duration = Duration::from_secs(300);
+const SET_ASIDE_MAX: Duration = Duration::from_mins(5);
 /// The age of a partition's last comparison up to which the next routine one is set aside. That is twice the usual age.
-const COMPARISON_AGE_MAX: Duration = Duration::from_secs(2 * 60 * 60);
+const COMPARISON_AGE_MAX: Duration = Duration::from_hours(2);
 
 /// The limits on concurrent healing tasks, and the intervals of routine comparisons and retries.
 #[derive(Clone, Copy, Debug)]

@@ -167,7 +167,7 @@ impl<O: Owner> Run<'_, O> {
         };
         self.done.left += across(parts).filter(is_disputed).count() as u64;
         for (hash, across) in across(parts).filter(|(hash, across)| differs(parts, *hash, across)) {
-            let ballot = |entry: &Option<DigestEntry>| entry.map(|entry| entry.ballot).unwrap_or_default();
+            let ballot = |entry: &Option<DigestEntry>| entry.map_or_default(|entry| entry.ballot);
             let lacking = parts
                 .iter()
                 .zip(&across)

@@ -273,6 +273,8 @@ pub(super) fn described(config: &RingConfig) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     impl Beat {
@@ -324,12 +326,12 @@ mod tests {
 
     #[test]
     fn beats_over_a_limit_are_refused() {
-        assert!(matches!(error(|m| m.cluster_id = "prod".to_owned()), BeatError::OtherCluster { .. }));
-        assert!(matches!(error(|m| m.worker_id = "w 1".to_owned()), BeatError::WorkerId(_)));
-        assert!(matches!(error(|m| m.worker_uuid = String::new()), BeatError::Text { .. }));
-        assert!(matches!(error(|m| m.worker_uuid = "u".repeat(65)), BeatError::Text { .. }));
-        assert!(matches!(error(|m| m.version = "1\n".to_owned()), BeatError::Text { .. }));
-        assert!(matches!(error(|m| m.zone = "z".repeat(65)), BeatError::Text { .. }));
+        assert_matches!(error(|m| m.cluster_id = "prod".to_owned()), BeatError::OtherCluster { .. });
+        assert_matches!(error(|m| m.worker_id = "w 1".to_owned()), BeatError::WorkerId(_));
+        assert_matches!(error(|m| m.worker_uuid = String::new()), BeatError::Text { .. });
+        assert_matches!(error(|m| m.worker_uuid = "u".repeat(65)), BeatError::Text { .. });
+        assert_matches!(error(|m| m.version = "1\n".to_owned()), BeatError::Text { .. });
+        assert_matches!(error(|m| m.zone = "z".repeat(65)), BeatError::Text { .. });
         assert_eq!(error(|m| m.virtual_nodes = 0), BeatError::VirtualNodes(0));
         assert_eq!(error(|m| m.virtual_nodes = 1 << 20), BeatError::VirtualNodes(1 << 20));
     }

@@ -136,7 +136,7 @@ pub enum RegisterError {
     Contested { holder_address: String },
     #[error(
         "it runs on a clone of a worker's disk{}",
-        original.as_ref().map(|address| format!(", whose original runs at {address}")).unwrap_or_default()
+        original.as_ref().map_or_default(|address| format!(", whose original runs at {address}"))
     )]
     Clone { original: Option<String> },
     #[error(transparent)]

@@ -100,7 +100,7 @@ mod tests {
     use crate::beat::Beat;
     use crate::members::{Findings, Members};
 
-    const LONG_SILENCE: Duration = Duration::from_secs(60);
+    const LONG_SILENCE: Duration = Duration::from_mins(1);
 
     fn ring() -> RingConfig {
         let members = ["w1", "w2", "w3"].map(|id| Member::named(WorkerId::new(id).unwrap(), 8, ""));

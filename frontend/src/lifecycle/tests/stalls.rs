@@ -172,7 +172,7 @@ async fn a_write_gets_an_error_while_the_successor_waits_for_stalled_disks() {
 #[tokio::test]
 #[ignore = "slow: starts a cluster of its own"]
 async fn a_stall_of_real_workers_is_noticed_on_every_route() {
-    let (disks, hour) = (empty_disks(), Duration::from_secs(3_600));
+    let (disks, hour) = (empty_disks(), Duration::from_hours(1));
     let configure =
         |config: &mut Config| (config.request_timeout, config.slow_timeout) = (Duration::from_secs(1), hour);
     let (frontends, _workers) = start_on(&disks, 2, configure, |_| {}).await;

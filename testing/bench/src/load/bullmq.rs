@@ -16,7 +16,7 @@ pub(crate) const NODE: &str = "node";
 const SCRIPT: &str = include_str!("bullmq.mjs");
 /// The script runs in this directory, where the tests of client libraries install BullMQ.
 const LIBRARIES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../clients");
-const START_DEADLINE: Duration = Duration::from_secs(60);
+const START_DEADLINE: Duration = Duration::from_mins(1);
 
 /// Runs jobs on the Redis or PostgreSQL at `url` for the time `lasting`, and adds `batch` of them at a time.
 /// BullMQ must be installed. If Node.js ends early, that counts as a failed

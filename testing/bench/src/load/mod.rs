@@ -28,9 +28,9 @@ use self::work::{Command, Source, Work};
 use crate::sample::{self, Latency, Sample, Series, Span};
 
 /// How long to wait for the last replies.
-const DRAIN_DEADLINE: Duration = Duration::from_secs(60);
+const DRAIN_DEADLINE: Duration = Duration::from_mins(1);
 /// The time allowed for storing every key once.
-pub(crate) const FILL_DEADLINE: Duration = Duration::from_secs(3 * 3_600);
+pub(crate) const FILL_DEADLINE: Duration = Duration::from_hours(3);
 /// The length of the intervals of a [`Series`].
 pub(crate) const INTERVAL: Duration = Duration::from_secs(5);
 const FILLING_CLIENTS: usize = 32;

@@ -33,7 +33,7 @@ const LIBRARIES: [(&str, u64, bool); 3] =
     [("bullmq", 5_000, true), ("celery", 500, false), ("rq", 500, false)];
 const PHASES: [&str; 2] = ["add", "work"];
 const LIBRARY_RUNNER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../clients/run");
-const LIBRARY_DEADLINE: Duration = Duration::from_secs(600);
+const LIBRARY_DEADLINE: Duration = Duration::from_mins(10);
 
 fn label(workload: &str, kind: Kind) -> String {
     format!("{workload}: {}", kind.name())

@@ -21,7 +21,7 @@ use crate::systems::tercet::{Tercet, until};
 
 /// The number of queues at which each idle worker waits, as a large installation of Sidekiq has reported.
 const QUEUES: usize = 270;
-const BLOCKED_DEADLINE: Duration = Duration::from_secs(120);
+const BLOCKED_DEADLINE: Duration = Duration::from_mins(2);
 const UNIT: &str = "µs";
 
 /// One thing that users can have many of. In its commands, `{n}` stands for a number that counts up, and `{queues}`

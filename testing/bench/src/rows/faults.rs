@@ -6,7 +6,7 @@ use anyhow::Context;
 use tercet_harness::up::Up;
 
 /// The time from one fault to the next in a long run.
-const PERIOD: Duration = Duration::from_secs(120);
+const PERIOD: Duration = Duration::from_mins(2);
 
 /// A fault kills one part of the cluster, which is started again later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,7 +14,7 @@ use crate::load::work::{Command, VALUE_BYTES, Work};
 use crate::systems::Kind;
 use crate::systems::tercet::{Tercet, until};
 
-const CATCH_UP_DEADLINE: Duration = Duration::from_secs(120);
+const CATCH_UP_DEADLINE: Duration = Duration::from_mins(2);
 const CAUGHT_UP_MS: u32 = 1_000;
 const POLL: Duration = Duration::from_millis(100);
 

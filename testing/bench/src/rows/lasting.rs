@@ -27,7 +27,7 @@ const IDLE_SPAN: Duration = Duration::from_secs(3);
 /// The longest wait for a system to become idle after a load. Tercet finishes some work slowly on purpose: it
 /// compares each partition once after a start, and collects the last tombstones of four partitions a second. The
 /// latter alone takes over four minutes if every partition has some.
-const IDLE_DEADLINE: Duration = Duration::from_secs(360);
+const IDLE_DEADLINE: Duration = Duration::from_mins(6);
 /// The longest wait for a system to become idle before a measurement.
 const SETTLE_DEADLINE: Duration = Duration::from_secs(30);
 const RATE: &str = "1/s";
@@ -220,7 +220,7 @@ impl Bench<'_> {
         let disk_seconds = whole.seconds * writers.len() as f64;
         let longest_us = whole.latency.map_or(0, |latency| latency.max_us);
         // If a process has died, its processor time is unknown, but the clients' figures still count.
-        report.costs(name, whole, after.as_ref().map(|after| after.since(before)).unwrap_or_default());
+        report.costs(name, whole, after.as_ref().map_or_default(|after| after.since(before)));
         report.add(name, "ms (longest)", longest_us as f64 / 1e3);
         if let (Some(before), Some(after)) = (written_before, written) {
             report.add(name, "writes/s a disk", (after[0] - before[0]) / disk_seconds);

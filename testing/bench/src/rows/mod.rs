@@ -300,7 +300,7 @@ impl Report {
 
     /// A figure of all samples of that name.
     fn figure(&mut self, name: &str, unit: &'static str, of: impl Fn(&Sample) -> Option<f64>) -> Figure {
-        let samples = self.samples.get(name).map(Vec::as_slice).unwrap_or_default();
+        let samples = self.samples.get(name).map_or_default(Vec::as_slice);
         let figure = Figure::new(name, unit, samples.iter().filter_map(of).collect());
         self.figures.push(figure.clone());
         figure

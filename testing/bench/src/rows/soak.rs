@@ -25,7 +25,7 @@ use crate::systems::tercet::Tercet;
 const FRONTENDS: u16 = 3;
 /// The progress shows one of this many intervals.
 const INTERVALS_PER_LINE: u32 = 6;
-const RETRY_DEADLINE: Duration = Duration::from_secs(60);
+const RETRY_DEADLINE: Duration = Duration::from_mins(1);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// A quantity has a name, a unit, and a function that reads it from an interval.

@@ -14,9 +14,9 @@ use crate::systems::command::finish;
 use crate::systems::tercet::Tercet;
 
 /// The time limit of an event that copies data.
-const COPY_DEADLINE: Duration = Duration::from_secs(2 * 3_600);
+const COPY_DEADLINE: Duration = Duration::from_hours(2);
 /// The time limit for a frontend to answer after a failover or a start.
-const SERVE_DEADLINE: Duration = Duration::from_secs(300);
+const SERVE_DEADLINE: Duration = Duration::from_mins(5);
 const WRITE_POLL: Duration = Duration::from_millis(10);
 /// The status is polled rarely, so that polling does not slow the cluster down.
 const STATUS_POLL: Duration = Duration::from_millis(500);

@@ -25,10 +25,10 @@ use crate::load::work::{self, Work};
 use crate::sample::{Sample, Span};
 
 const USER: &str = "bench";
-const START_DEADLINE: Duration = Duration::from_secs(60);
+const START_DEADLINE: Duration = Duration::from_mins(1);
 const POLL: Duration = Duration::from_millis(50);
 /// On top of the time that it is told to run.
-const PGBENCH_DEADLINE: Duration = Duration::from_secs(60);
+const PGBENCH_DEADLINE: Duration = Duration::from_mins(1);
 /// The name of an ordinary role, and of its database.
 const GUEST: &str = "guest";
 /// The connections of the application that [`Postgres::transactions`] imitates.

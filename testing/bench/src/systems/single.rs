@@ -22,7 +22,7 @@ pub(crate) const KVROCKS: &str = "kvrocks";
 /// The settings with which Kvrocks syncs its log before it answers a write.
 const KVROCKS_DURABLE: [[&str; 2]; 2] =
     [["rocksdb.write_options.sync", "yes"], ["rocksdb.write_options.disable_wal", "no"]];
-const START_DEADLINE: Duration = Duration::from_secs(60);
+const START_DEADLINE: Duration = Duration::from_mins(1);
 const POLL: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]

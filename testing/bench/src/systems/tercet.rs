@@ -25,7 +25,7 @@ use crate::sample::{Sample, Span};
 const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 const LONG_HTTP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long [`Tercet::rest`] waits for each kind of background work. A million new keys leave minutes of it.
-const REST_DEADLINE: Duration = Duration::from_secs(600);
+const REST_DEADLINE: Duration = Duration::from_mins(10);
 /// The environment variables that lengthen the cluster's timeouts when `--patient` is given.
 const LONG_DEADLINES: &[(&str, &str)] = &[
     ("TERCET_REPLICA_TIMEOUT", "10s"),
@@ -41,7 +41,7 @@ const CLUSTER_TLS: [(&str, &str); 3] = [
 /// The poll interval, which limits how precisely ring changes are timed.
 const POLL: Duration = Duration::from_millis(25);
 /// How long a cluster may take to be healthy after a start.
-const WHOLE_DEADLINE: Duration = Duration::from_secs(60);
+const WHOLE_DEADLINE: Duration = Duration::from_mins(1);
 
 #[derive(Debug)]
 pub(crate) struct Tercet {

@@ -32,7 +32,7 @@ use crate::VIOLATED;
 use crate::seed::Seed;
 
 /// The time limit of every wait. One that takes longer counts as a hang.
-const TIMEOUT: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_mins(4);
 const POLL: Duration = Duration::from_millis(500);
 /// The archive's retention in the row [`Row::Retention`], in milliseconds.
 const RETENTION_MS: u64 = 20_000;

@@ -11,7 +11,7 @@ use tokio::process::Command;
 
 use super::processes;
 
-const STATEMENT_DEADLINE: Duration = Duration::from_secs(60);
+const STATEMENT_DEADLINE: Duration = Duration::from_mins(1);
 
 /// The paths of one worker's PostgreSQL.
 #[derive(Clone, Debug)]

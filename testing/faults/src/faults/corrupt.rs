@@ -17,7 +17,7 @@ use crate::cluster::Cluster;
 
 /// The time limit for repairing corruption, enough to rebuild the worker and for several scrubs. Each takes minutes,
 /// because it yields to the load.
-const REPAIR_DEADLINE: Duration = Duration::from_secs(1_200);
+const REPAIR_DEADLINE: Duration = Duration::from_mins(20);
 const SCRUB_PAUSE: Duration = Duration::from_secs(1);
 const PLACES_MAX: usize = 4;
 /// The lengths of the ranges that are overwritten, from one byte to a page of PostgreSQL.

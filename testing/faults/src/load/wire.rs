@@ -112,6 +112,8 @@ pub(super) fn judge_error(error: &RedisError, may_only_read: bool) -> Ended {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const LARGE: &str = "large:1:1";
@@ -136,7 +138,7 @@ mod tests {
         let mut swapped = stored.clone();
         swapped.swap(1_000, 700_000);
         for broken in [&stored[..stored.len() - 1], &stored[..2], &swapped] {
-            assert!(matches!(get(broken), Ended::Absurd(_)));
+            assert_matches!(get(broken), Ended::Absurd(_));
         }
     }
 
@@ -156,15 +158,15 @@ mod tests {
             let parsed = redis::parse_redis_value(format!("-{code} {text}\r\n").as_bytes()).unwrap();
             parsed.extract_error().map(|_| Value::Nil)
         };
-        assert!(matches!(decode(&Command::Incr, "k", error("NOREPLICAS", "x")), Ended::Refused(_)));
-        assert!(matches!(decode(&Command::Get, "k", error("CLUSTERDOWN", "x")), Ended::Refused(_)));
-        assert!(matches!(decode(&Command::Del, "k", error("CLUSTERDOWN", "x")), Ended::Refused(_)));
+        assert_matches!(decode(&Command::Incr, "k", error("NOREPLICAS", "x")), Ended::Refused(_));
+        assert_matches!(decode(&Command::Get, "k", error("CLUSTERDOWN", "x")), Ended::Refused(_));
+        assert_matches!(decode(&Command::Del, "k", error("CLUSTERDOWN", "x")), Ended::Refused(_));
         let set = Command::Set { value: "v".into(), ttl: None };
-        assert!(matches!(decode(&set, "k", error("CLUSTERDOWN", "x")), Ended::Absurd(_)));
+        assert_matches!(decode(&set, "k", error("CLUSTERDOWN", "x")), Ended::Absurd(_));
         assert_eq!(decode(&Command::Incr, "k", error("UNCERTAIN", "x")), Ended::Uncertain);
         let text = error("ERR", "value is not an integer or out of range");
         assert_eq!(decode(&Command::Incr, "k", text), Ended::Answered(Answer::NotAnInteger));
         assert_eq!(decode(&Command::Get, "k", Ok(Value::Nil)), Ended::Answered(Answer::Value(None)));
-        assert!(matches!(decode(&Command::Get, "k", Ok(Value::Okay)), Ended::Absurd(_)));
+        assert_matches!(decode(&Command::Get, "k", Ok(Value::Okay)), Ended::Absurd(_));
     }
 }

@@ -26,7 +26,7 @@ use crate::cluster::binary::Binary;
 
 const WORKERS: u16 = 4;
 /// The length of silence after which a connection counts as lost.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_mins(2);
 /// The line a frontend logs when it has taken the cluster. Unlike a metric, it outlives the process.
 const ACTIVATION: &str = "this frontend is active";
 

@@ -29,7 +29,7 @@ use crate::cluster::Cluster;
 
 const WORKERS: u16 = 3;
 /// Any wait that takes longer counts as a hang. Only the first copy gets more time.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_mins(2);
 /// A first copy counts as hung if it takes so many times as long as the bulk load, beyond [`TIMEOUT`].
 const COPY_SLOWNESS_MAX: u32 = 10;
 const POLL: Duration = Duration::from_millis(100);

@@ -25,7 +25,7 @@ use crate::ports::free_port;
 pub const ROLE: &str = "tercet";
 const SUPERUSER: &str = "postgres";
 const PID_FILE: &str = "postmaster.pid";
-const START_TIMEOUT: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The shell script that supervises a test server. `$1` is the server's directory, and the other arguments are its
 /// command line. The script stops the server when its own standard input ends.

@@ -105,7 +105,7 @@ impl Lifetimes {
 
     async fn write(&self, run: &Arc<Run>, is_field: bool, life_millis: Option<i64>) -> Result<(), String> {
         let (number, sent) = (run.unique(), UnixMillis::now().0);
-        let expiry = life_millis.map(|life| format!(" PX {life}")).unwrap_or_default();
+        let expiry = life_millis.map_or_default(|life| format!(" PX {life}"));
         let key = if is_field { format!("fields{}", number % 3) } else { format!("life{number}") };
         let command = match is_field {
             true => format!("HSETEX {key}{expiry} FIELDS 1 {number} 1"),

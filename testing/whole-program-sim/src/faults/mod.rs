@@ -199,7 +199,7 @@ impl Fault {
         if matches!(self, Self::Pause | Self::CutOff | Self::PowerLoss) {
             run.put_out_of_reach(part, length);
         }
-        let victim = victim.map(|victim| format!(" of {}", scenario.name(victim))).unwrap_or_default();
+        let victim = victim.map_or_default(|victim| format!(" of {}", scenario.name(victim)));
         note!("FAULT {self:?}{victim} begins, for {length:.3?}");
         steps.iter().for_each(|(machine, begin, _)| run.act(*machine, begin.clone()));
         sleep(length).await;

@@ -21,7 +21,7 @@ const REFUSAL_TIME: Duration = Duration::from_millis(1_500);
 /// The time in which a high-water mark reaches the witnesses, unless other faults are in the way.
 const WITNESS_TIME: Duration = Duration::from_secs(8);
 /// The longest time for which other faults may delay the discovery of a rollback.
-const DISCOVERY_TIME: Duration = Duration::from_secs(120);
+const DISCOVERY_TIME: Duration = Duration::from_mins(2);
 
 /// Starts clones of some workers from snapshots of their disks. Only a live original tells a clone from a worker that
 /// has moved, so the originals and the frontends are spared until the clones have registered.

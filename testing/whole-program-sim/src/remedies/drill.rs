@@ -21,7 +21,7 @@ use crate::world::{Action, Program};
 
 pub(super) type Outcome = Result<(), String>;
 
-pub(super) const MINUTE: Duration = Duration::from_secs(60);
+pub(super) const MINUTE: Duration = Duration::from_mins(1);
 /// The pause between two looks at the status, which walks all partitions.
 const STATUS_POLL: Duration = Duration::from_secs(2);
 /// The time that a part gets to exit and to return before the next one is restarted.

@@ -30,7 +30,7 @@ pub(super) async fn at_client_limit(drill: &mut Drill, remedy: &str) -> Outcome 
     let mut leaked = leak(drill).await?;
     let reply = leaked.first_mut().ok_or("no client was let in")?.call(remedy).await;
     std::mem::forget(leaked);
-    reply.is("OK").then_some(()).ok_or_else(|| format!("`{remedy}` got {reply:?}"))
+    reply.is("OK").ok_or_else(|| format!("`{remedy}` got {reply:?}"))
 }
 
 pub(super) async fn mend_network(drill: &mut Drill) -> Outcome {

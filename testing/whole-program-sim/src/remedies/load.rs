@@ -16,7 +16,7 @@ use crate::trace::note;
 use crate::world::Action;
 
 /// The time after which a job counts as starved.
-const PATIENCE: Duration = Duration::from_secs(300);
+const PATIENCE: Duration = Duration::from_mins(5);
 /// The milliseconds that are added to each access of a disk. Every write then misses the scheduler's first target.
 const DISK_MILLIS: u64 = 10;
 /// The number of keys that no client overwrites. A backup needs several steps for them.

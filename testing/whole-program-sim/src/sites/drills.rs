@@ -279,7 +279,7 @@ impl Drill {
             let has_goal = || async {
                 let is_there =
                     importer.has_followed() && self.bookkeeper.read(target).await?.starts_with(&goal);
-                is_there.then_some(()).ok_or_else(|| format!("{target} does not catch up with {source}"))
+                is_there.ok_or_else(|| format!("{target} does not catch up with {source}"))
             };
             self.retry_step(has_goal).await.map_err(|why| importer.explain(why))
         };

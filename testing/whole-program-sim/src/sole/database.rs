@@ -145,7 +145,7 @@ impl Database {
     async fn attend(self: Arc<Self>, stream: TcpStream, client: SocketAddr, role: Role) {
         let ((mut input, mut output), (answer, mut answers)) =
             (tokio::io::split(stream), mpsc::unbounded_channel());
-        let silence_max = if role == Role::Control { SILENCE_MAX } else { Duration::from_secs(3_600) };
+        let silence_max = if role == Role::Control { SILENCE_MAX } else { Duration::from_hours(1) };
         let reading = async {
             while let Ok(Ok(number)) = timeout(silence_max, input.read_u64()).await {
                 let (database, answer) = (self.clone(), answer.clone());

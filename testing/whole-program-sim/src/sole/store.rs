@@ -60,7 +60,7 @@ impl Session {
         if home != self.home {
             self.control.lost.cancel();
         }
-        (!self.control.lost.is_cancelled()).then_some(()).ok_or_else(|| unreachable("the store is lost"))
+        (!self.control.lost.is_cancelled()).ok_or_else(|| unreachable("the store is lost"))
     }
 }
 

@@ -1,5 +1,7 @@
 //! The collection of tombstones.
 
+use std::assert_matches;
+
 use super::*;
 
 fn collect(n: u64, gc_threshold: Ballot, tombstones: &[(&str, Ballot)]) -> ReplicaRequest {
@@ -47,7 +49,7 @@ fn a_collection_obeys_the_promise_on_arrival_and_when_its_turn_comes() {
     let answers = rig.answers();
     assert_eq!(answers[0], (a, ReplicaReply::Stored));
     assert_eq!(answers[1], (collects, refused(Refusal::Promise { promised: term(4) })));
-    assert!(matches!(answers[2], (id, ReplicaReply::Prepared { .. }) if id == prepares));
+    assert_matches!(answers[2], (id, ReplicaReply::Prepared { .. }) if id == prepares);
 
     // Deposed while it waits for the collection before it.
     rig.submit(collect(4, gc_threshold, &[]));
@@ -69,7 +71,7 @@ fn a_prepare_waits_for_a_collection() {
     rig.keep_promises();
     assert_eq!(rig.answers(), []);
     rig.changed(change);
-    assert!(matches!(rig.answers()[1], (answered, ReplicaReply::Prepared { .. }) if answered == id));
+    assert_matches!(rig.answers()[1], (answered, ReplicaReply::Prepared { .. }) if answered == id);
 }
 
 #[test]

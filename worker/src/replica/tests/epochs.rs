@@ -1,5 +1,7 @@
 //! The requests that the held configuration allows.
 
+use std::assert_matches;
+
 use super::*;
 
 fn digest_in(epoch: u64) -> ReplicaRequest {
@@ -88,9 +90,7 @@ fn a_write_of_the_epoch_before_ends_as_usual_and_is_waited_for() {
     rig.commit();
     let answers = rig.answers();
     assert_eq!(answers[0], (2, ReplicaReply::Stored));
-    assert!(
-        matches!(answers[1], (4, ReplicaReply::Prepared { highest, .. }) if highest == term(1).ballot(2))
-    );
+    assert_matches!(answers[1], (4, ReplicaReply::Prepared { highest, .. }) if highest == term(1).ballot(2));
     assert!(rig.replica.next_scan().is_some());
 }
 

@@ -1,5 +1,7 @@
 //! Digests, summaries, ballot lookups, rows, journals and peer progress.
 
+use std::assert_matches;
+
 use tercet_common::sync::{
     Changes, Digest, DigestEntry, PartitionState, PeerProgress, Position, SYNC_ENTRIES_MAX, Summary,
 };
@@ -194,7 +196,7 @@ fn a_lost_store_answers_every_sync_job_once() {
     rig.submit(remember());
     rig.submit(sync(SyncRequest::Recall));
     let (under_way, job) = rig.scan();
-    assert!(matches!(job, ScanJob::Remember { .. }));
+    assert_matches!(job, ScanJob::Remember { .. });
     rig.replica.lose();
     let unavailable = refused(Refusal::Unavailable);
     let expected: Vec<_> = [1, 2, 3, 4, 6].map(|id| (id, unavailable.clone())).into();

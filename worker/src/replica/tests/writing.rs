@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use super::*;
 
 /// Builds a write that is marked as known to be above every version that the partition ever held.
@@ -306,7 +308,7 @@ fn a_flush_is_a_put_of_the_partition() {
     assert_eq!(rig.answers(), [(1, ReplicaReply::Stored), (3, ReplicaReply::Stored)]);
     // Re-sent.
     assert_eq!(rig.ask(flush(term(2).ballot(5))), ReplicaReply::Stored);
-    assert!(matches!(rig.ask(prepare(term(2))), ReplicaReply::Prepared { highest, .. } if highest.seq == 5));
+    assert_matches!(rig.ask(prepare(term(2))), ReplicaReply::Prepared { highest, .. } if highest.seq == 5);
 }
 
 #[test]
@@ -338,7 +340,7 @@ fn a_flush_concerns_database_0_alone() {
     let row = Row { key: row.key.clone().within(Database::HIDDEN), ..row };
     rig.submit(ReplicaRequest::Put { row: row.clone() });
     rig.commit();
-    assert!(matches!(rig.answers()[..], [(_, ReplicaReply::Stored)]));
+    assert_matches!(rig.answers()[..], [(_, ReplicaReply::Stored)]);
     let held = ReplicaVersion { ballot: row.ballot, row: Some(row.clone()), gc_threshold: Ballot::ZERO };
     let get = ReplicaRequest::Get { epoch: Epoch(1), key: row.key, digest: false };
     assert_eq!(rig.ask(get), ReplicaReply::Version(Box::new(held)));

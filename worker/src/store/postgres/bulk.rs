@@ -21,7 +21,7 @@ use super::server::{ANOTHER_SERVER, Server};
 /// Bulk work that was stopped for lack of space may begin again once the free space has grown by one part in this
 /// many, or after [`RETRY_AFTER`].
 const GROWTH_PARTS: u64 = 8;
-const RETRY_AFTER: Duration = Duration::from_secs(3_600);
+const RETRY_AFTER: Duration = Duration::from_hours(1);
 
 /// A function that is given the disk's state when some bulk work begins, and returns the free space, in bytes, at which
 /// that work must be stopped.

@@ -246,7 +246,7 @@ impl<'a> Statements<'a> {
             evicted: change.evict.iter().map(|evicted| HashColumn(evicted.0.0)).collect(),
             evicted_ballots,
             logged_keys: logged_keys.map(|key| key.as_ref().map(Key::as_bytes)).collect(),
-            relogged: relog.map(|relog| relog.rows.as_slice()).unwrap_or_default(),
+            relogged: relog.map_or_default(|relog| relog.rows.as_slice()),
             again: RowColumns::of_rows(change.rows.iter().filter(|row| evict.contains(&row.key.hash())))?,
             partition: smallint(change.partition),
             sets_flush: change.flush.is_some(),

@@ -108,7 +108,7 @@ fn refuse_pooler(service: Option<&Service>) -> Result<(), StoreError> {
     refuse(format!(
         "connections share their backends, as behind PgBouncer in transaction mode, so the lock against a \
          second worker would not hold. Connect directly, or pool by session{}",
-        service.map(|service| format!(": {}", service.way_past_pooler)).unwrap_or_default()
+        service.map_or_default(|service| format!(": {}", service.way_past_pooler))
     ))
 }
 

@@ -451,7 +451,7 @@ impl PartitionColumns {
         for (promise, flush, clock) in raised.into_values() {
             columns.promise.push(promise.ballot(0))?;
             columns.flush.push(flush)?;
-            columns.flush_clock.push(clock.map(encode_clock).unwrap_or_default());
+            columns.flush_clock.push(clock.map_or_default(encode_clock));
         }
         Ok(columns)
     }

@@ -19,7 +19,7 @@ const RUNS_AFTER_WRITE: u32 = 4;
 const IDLE_TURNS_PER_RUN: u32 = 12;
 /// The pause in the worker's own vacuums after one has failed. It leaves the table to autovacuum, which has no deadline
 /// but skips a table that is being vacuumed.
-const VACUUM_RETRY_AFTER: Duration = Duration::from_secs(600);
+const VACUUM_RETRY_AFTER: Duration = Duration::from_mins(10);
 
 /// The query for the number of rows in the table: the greater of PostgreSQL's two estimates. The first survives a
 /// crash, and the second is more recent.

@@ -743,7 +743,7 @@ impl Store for PostgresStore {
     }
 
     fn usage(&self) -> Usage {
-        let usage = self.session().map(|session| session.usage()).unwrap_or_default();
+        let usage = self.session().map_or_default(|session| session.usage());
         Usage {
             rebuilds: self.breakage.count.load(Ordering::Relaxed),
             is_short_of_disk: self.monitor.is_short(),

@@ -33,7 +33,7 @@ const EMPTY_PAUSE: Duration = Duration::from_millis(50);
 /// The interval at which a waiting caller polls for an idle connection, since the pool has no event for a returned one.
 const IDLE_POLL: Duration = Duration::from_millis(1);
 /// A refusal is logged if there was none for this long.
-const WARN_AFTER: Duration = Duration::from_secs(60);
+const WARN_AFTER: Duration = Duration::from_mins(1);
 
 type Pool = managed::Pool<Connector>;
 /// A connection that goes back to its pool when it is dropped.
@@ -66,7 +66,7 @@ impl Tenancy {
              IF obstacle IS NOT NULL THEN RAISE USING MESSAGE = obstacle, ERRCODE = '{REFUSED}'; END IF; END $$; {}",
             checks::obstacle(),
             self.boot_generation,
-            self.binding.map(fence::Binding::statement).unwrap_or_default()
+            self.binding.map_or_default(fence::Binding::statement)
         );
         client.batch_execute(&check).await.map_err(|error| statement_error(&error))
     }

@@ -36,8 +36,8 @@ const CHECKED_KEYS_MAX: usize = 2_000;
 /// A build writes at least this much for each row: the sorted keys, the index and its write-ahead log.
 const BUILD_BYTES_PER_ROW: u64 = 100;
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-const RETRY_AFTER: Duration = Duration::from_secs(300);
-const BUILD_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
+const RETRY_AFTER: Duration = Duration::from_mins(5);
+const BUILD_TIMEOUT: Duration = Duration::from_hours(24);
 const BUILD_SETTINGS: &str = "SET statement_timeout = 0; SET lock_timeout = 0; \
     SET max_parallel_maintenance_workers = 0; SET client_min_messages = error";
 /// The query that returns a row if the table is small enough for a sequential scan. Such a scan cannot be split into

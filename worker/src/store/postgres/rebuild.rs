@@ -22,7 +22,7 @@ use super::server::{ANOTHER_SERVER, Server};
 use super::{redo, seal, set_aside};
 
 /// The timeout for the statements of a rebuild, which read whole tables.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
+pub(super) const TIMEOUT: Duration = Duration::from_hours(24);
 const BLOCKS_AT_ONCE: u64 = 1_024;
 /// Holes are located by this many leading bits of key hashes, with at most so many halvings in all.
 const HOLE_BITS: u32 = 20;

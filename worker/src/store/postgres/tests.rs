@@ -204,7 +204,7 @@ async fn until(what: &str, holds: impl AsyncFn() -> bool) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), polling).await.expect(what);
+    tokio::time::timeout(Duration::from_mins(1), polling).await.expect(what);
 }
 
 /// Waits until a backend waits for a lock of `admin`; PostgreSQL has no event for it.

@@ -52,7 +52,7 @@ async fn expect_end(process: &mut Process, life: Life, first: ReplicaRequest) {
     let mut exchange = Exchange::open(&life.worker).await;
     for request in [first, get("k"), put("k", 9)] {
         let reply = exchange.ask(request).await;
-        assert!(matches!(reply, ReplicaReply::Refused(_) | ReplicaReply::Unknown), "{reply:?}");
+        assert!(matches!(reply, ReplicaReply::Refused(_) | ReplicaReply::Unknown));
     }
     process.outlive(life).await;
 }

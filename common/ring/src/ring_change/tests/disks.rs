@@ -1,5 +1,7 @@
 //! Ring changes on disks of limited size.
 
+use std::assert_matches;
+
 use super::*;
 use tercet_common::mutants::{Mutant, fails_without};
 
@@ -55,7 +57,7 @@ impl Rig {
 fn a_dead_worker_stays_in_the_ring_while_its_share_does_not_fit() {
     let mut rig = Rig::of(&FOUR).with_room(100);
     rig.worker("w4").verdict = Health::Dead;
-    assert!(matches!(rig.waits(), Wait::NoRoom(Shortfall { bytes: Some(_), .. })));
+    assert_matches!(rig.waits(), Wait::NoRoom(Shortfall { bytes: Some(_), .. }));
     rig.worker("w4").verdict = Health::Alive;
     assert_eq!(rig.plan(), Decision::Rest);
 
@@ -80,10 +82,10 @@ fn workers_with_room_take_their_part_and_stand_in_for_one_without() {
         rig.run();
         assert!(rig.held("w1") == of_w1 && rig.held("w4") < of_w4);
         assert_eq!(rig.held("w4") == 0, is_replaced);
-        assert!(matches!(
+        assert_matches!(
             (is_replaced, rig.waits()),
             (false, Wait::NoRoom(shortfall)) | (true, Wait::Uneven(shortfall)) if shortfall.worker == id("w1")
-        ));
+        );
     }
 }
 
@@ -93,7 +95,7 @@ fn no_stand_in_costs_a_partition_a_zone() {
     let mut rig = Rig::of_zones(&zones).with_room(2_000);
     rig.set_room("w1", 10);
     rig.worker("w2").verdict = Health::Dead;
-    assert!(matches!(rig.waits(), Wait::NoRoom(_)));
+    assert_matches!(rig.waits(), Wait::NoRoom(_));
 }
 
 #[test]
@@ -166,7 +168,7 @@ fn the_forecast_names_a_zone_whose_workers_fit_only_one_at_a_time() {
         spaces.for_each(|space| space.room_bytes = room * PARTITION_BYTES);
         rig.unfit_losses()
     };
-    assert!(matches!(losses(0)[..], [Loss::Worker(_), Loss::Zone(_)]));
+    assert_matches!(losses(0)[..], [Loss::Worker(_), Loss::Zone(_)]);
     assert!((0..150).any(|room| matches!(losses(room)[..], [Loss::Zone(_)])));
     assert_eq!(losses(1_000), []);
 }
@@ -190,6 +192,6 @@ fn absurd_reports_overflow_nothing() {
     rig.workers.iter_mut().for_each(|seen| seen.space = Some(space));
     rig.worker("w4").verdict = Health::Dead;
     for _ in 0..2 {
-        assert!(matches!(rig.waits(), Wait::NoRoom(_)));
+        assert_matches!(rig.waits(), Wait::NoRoom(_));
     }
 }

@@ -1,5 +1,7 @@
 //! How long transactions wait behind a script.
 
+use std::assert_matches;
+
 use super::*;
 
 #[test]
@@ -25,5 +27,5 @@ fn waiters_do_not_time_out_while_a_script_keeps_asking_for_keys() {
     }
     assert_eq!((behind_script.take(), behind_waiter.take()), (None, None));
     all.pass(0, 2 * TUNING.request_timeout);
-    assert!(matches!(behind_script.take(), Some(Err(OpError::Busy(_)))));
+    assert_matches!(behind_script.take(), Some(Err(OpError::Busy(_))));
 }

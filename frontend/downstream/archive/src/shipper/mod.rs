@@ -55,8 +55,8 @@ use crate::store::{Location, Store};
 
 const UPLOAD_INTERVAL: Duration = Duration::from_secs(2);
 const TIDY_INTERVAL: Duration = Duration::from_secs(2);
-const UPKEEP_INTERVAL_MAX: Duration = Duration::from_secs(3600);
-const UPKEEP_RETRIES: BackoffPolicy = BackoffPolicy::new(UPLOAD_INTERVAL, Duration::from_secs(60), 0.0);
+const UPKEEP_INTERVAL_MAX: Duration = Duration::from_hours(1);
+const UPKEEP_RETRIES: BackoffPolicy = BackoffPolicy::new(UPLOAD_INTERVAL, Duration::from_mins(1), 0.0);
 const GAUGES_INTERVAL: Duration = Duration::from_secs(1);
 /// The time by which the archive may lag behind the cluster. The status reports a longer lag as a problem,
 /// even if no upload has failed.
@@ -337,7 +337,7 @@ impl Shipper {
             problems.into_iter().flatten().map(str::to_owned).reduce(|all, next| format!("{all}; {next}"));
         let is_late = Duration::from_millis(lag_ms) > LAG_MAX;
         ArchiveStatus {
-            location: self.settings.location.as_ref().map(Location::to_string).unwrap_or_default(),
+            location: self.settings.location.as_ref().map_or_default(Location::to_string),
             lag_ms,
             backlog_bytes: seen.backlog_bytes,
             has_base: seen.has_base,

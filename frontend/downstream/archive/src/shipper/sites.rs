@@ -210,7 +210,7 @@ impl Shipper {
         self.spool_due.notify_one();
         let mut refreshed = self.refreshed.subscribe();
         let answer = refreshed.wait_for(|(asked, _)| *asked >= number).await;
-        answer.map(|answer| answer.1).unwrap_or_default()
+        answer.map_or_default(|answer| answer.1)
     }
 
     /// Whether this cluster's history includes all writes up to `mark`, the position of the second site
@@ -288,7 +288,7 @@ impl Shipper {
 
     /// Like [`Self::stored_sites`], but empty until this tenure has read them.
     pub fn sites(&self) -> Vec<ReaderStatus> {
-        self.readers.get().map(|readers| readers.lock().statuses()).unwrap_or_default()
+        self.readers.get().map_or_default(|readers| readers.lock().statuses())
     }
 
     /// Removes a second site at an operator's request: the spool stops keeping changes for it, and it is no

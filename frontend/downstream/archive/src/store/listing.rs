@@ -59,6 +59,6 @@ pub(super) fn sanitize(xml: &str) -> anyhow::Result<String> {
         "the server cuts a listing short and gives no continuation token: the archive needs ListObjectsV2"
     );
     page.contents.retain(|object| is_path(&object.key));
-    page.common_prefixes.retain(|Directory { prefix }| is_path(prefix.strip_suffix('/').unwrap_or(prefix)));
+    page.common_prefixes.retain(|Directory { prefix }| is_path(prefix.trim_suffix('/')));
     Ok(quick_xml::se::to_string(&page)?)
 }

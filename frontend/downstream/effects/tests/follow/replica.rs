@@ -33,7 +33,7 @@ impl Replica {
         let port = listener.local_addr().expect("an address").port().to_string();
         client.call(&["replicaof", "127.0.0.1", &port]).expect("a reply");
         let (link, _) = listener.accept().expect("the replica connects");
-        link.set_read_timeout(Some(Duration::from_secs(60))).expect("a socket");
+        link.set_read_timeout(Some(Duration::from_mins(1))).expect("a socket");
         let mut replica =
             Self { abilities, client, link, decoder: Decoder::default(), offset: 0, _redis: redis };
         while replica.request()[0] != Reply::bulk("PSYNC") {

@@ -134,7 +134,7 @@ impl Site {
 
     /// The second sites that this cluster remembers, and that are not among its connected `followers`.
     pub fn absent_sites(&self, followers: &[FollowerStatus]) -> Vec<AbsentSite> {
-        let mut sites = self.spool().map(|spool| spool.sites()).unwrap_or_default();
+        let mut sites = self.spool().map_or_default(|spool| spool.sites());
         sites.retain(|site| {
             followers.iter().all(|follower| follower.identity.as_ref() != Some(&site.identity))
         });

@@ -93,7 +93,7 @@ impl Site {
         let seen = self.progress().await?.unwrap_or_default();
         self.check_promotion(seen.moment, force)?;
         let token = seen.moment.map_or(0, |moment| moment.demotion);
-        let siblings = seen.place.map(|place| place.siblings).unwrap_or_default();
+        let siblings = seen.place.map_or_default(|place| place.siblings);
         let place = if token == 0 { None } else { self.keep_changes_for_source(siblings).await };
         let mut transaction = self.lock_exclusively().await?;
         let before = self.progress_in(&transaction).unwrap_or_default();
@@ -109,7 +109,7 @@ impl Site {
                 moment: before.moment,
                 // During a copy, the mark may lie past the cluster's data.
                 mark: before.mark.filter(|_| staging.is_empty()),
-                siblings: before.place.map(|place| place.siblings).unwrap_or_default(),
+                siblings: before.place.map_or_default(|place| place.siblings),
                 // With the same token, the data has not changed since the place was taken.
                 place: place.filter(|_| before.moment.is_some_and(|moment| moment.demotion == token)),
             }),

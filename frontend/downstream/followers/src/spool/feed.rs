@@ -324,7 +324,7 @@ impl<'a> Feed<'a> {
         let earlier = std::mem::take(&mut self.place.siblings);
         let sibling = |ReaderStatus { identity, confirmed, is_dropped, .. }| {
             let known = earlier.iter().find(|it| it.identity == identity);
-            let unconfirmed = known.map(|it| it.unconfirmed.clone()).unwrap_or_default();
+            let unconfirmed = known.map_or_default(|it| it.unconfirmed.clone());
             Sibling { identity, confirmed, is_dropped, unconfirmed }
         };
         self.place.siblings = others.map(sibling).collect();

@@ -4,6 +4,7 @@ mod absent;
 mod full;
 mod remedies;
 
+use std::assert_matches;
 use std::collections::HashMap;
 use std::future::ready;
 use std::sync::Arc;
@@ -775,7 +776,7 @@ async fn the_spool_keeps_changes_for_an_absent_site_until_it_is_too_far_behind_o
     first.set("k", "new").await;
     sleep(TIDYING).await;
     let absent = || first.site.absent_sites(&first.source.followers());
-    assert!(matches!(&absent()[..], [site] if site.identity == "second" && !site.is_dropped));
+    assert_matches!(&absent()[..], [site] if site.identity == "second" && !site.is_dropped);
     drop(Importer::follow(&first, &second).await);
     assert_eq!((second.content(key(0, "k")).await, first.copies()), (Some(string("new")), 1));
 

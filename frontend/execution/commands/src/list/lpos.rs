@@ -38,7 +38,7 @@ fn run(mut args: Args) -> Result<Call, CommandError> {
     let (key, wanted) = (args.next_key()?, args.next_bytes()?);
     let options = Options::parse(&mut args)?;
     Ok(Call::read(key, move |view| {
-        let hits = view.list(0)?.map(|list| options.search(list, &wanted)).unwrap_or_default();
+        let hits = view.list(0)?.map_or_default(|list| options.search(list, &wanted));
         let mut hits = hits.into_iter().map(Reply::length);
         Ok(if options.count.is_some() { Reply::array(hits) } else { hits.next().unwrap_or(Reply::Null) })
     }))

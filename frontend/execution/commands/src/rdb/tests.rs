@@ -1,5 +1,7 @@
 //! Tests of DUMP payloads: round trips, the forms that other servers write, and damaged input.
 
+use std::assert_matches;
+
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -174,7 +176,7 @@ fn a_stream_of_redis_8_8_keeps_its_nacked_entries_and_receipts() {
         \x01@d@d\x01\x01p\x01\x01i\x81\x00\x00\x01\xa2\xaf\x18\x96K\x00\x01\x00\x0e\x00UcaJ_\x8d\x06\xea";
     let Ok(Value::Stream(stream)) = restore(payload, &Limits::default()) else { panic!("no stream") };
     let pending = stream.pending_from(stream.group(b"g").unwrap().number, StreamId::MIN);
-    let holder = |pending: &Pending| stream.holder(pending).map(|consumer| consumer.name).unwrap_or_default();
+    let holder = |pending: &Pending| stream.holder(pending).map_or_default(|consumer| consumer.name);
     let pending =
         Vec::from_iter(pending.map(|pending| (pending.id.ms, holder(&pending), pending.deliveries)));
     assert_eq!((stream.len(), pending), (3, vec![(1, "c".into(), 1), (2, "".into(), 1)]));
@@ -409,8 +411,8 @@ fn hashes_with_a_template_are_read_as_ordinary_ones() {
     for item in
         [[b"\x1e\x01k", &packed(&["7", "36", "Ada"])[..]].concat(), [b"\x20\x01k\x07", &values[..]].concat()]
     {
-        assert!(matches!(read(&item, &templates), Ok((file::Item::Key(_, value), _)) if value == hash));
+        assert_matches!(read(&item, &templates), Ok((file::Item::Key(_, value), _)) if value == hash);
         assert_eq!(read(&item, &none).err(), Some(FileError::Value(RestoreError::Format)));
-        assert!(matches!(read(&item[..item.len() - 1], &templates), Err(FileError::Short { .. })));
+        assert_matches!(read(&item[..item.len() - 1], &templates), Err(FileError::Short { .. }));
     }
 }

@@ -22,5 +22,5 @@ pub(super) fn claimed(entry: StreamEntry, idle_ms: i64, deliveries: u64) -> Repl
 /// Returns the name of the consumer that holds a pending entry, as a reply. It is empty for an entry that
 /// XNACK has given back to its group.
 pub(super) fn holder(stream: &Stream, pending: &Pending) -> Reply {
-    Reply::Bulk(stream.holder(pending).map(|consumer| consumer.name).unwrap_or_default())
+    Reply::Bulk(stream.holder(pending).map_or_default(|consumer| consumer.name))
 }

@@ -21,7 +21,7 @@ use crate::api::{Busy, OpError};
 
 /// How long a flush or a swap waits for earlier holders of the exclusive lock. It then waits up to
 /// [`DRAIN_TIMEOUT`] for the commands under way.
-const TURN_TIMEOUT: Duration = Duration::from_secs(60);
+const TURN_TIMEOUT: Duration = Duration::from_mins(1);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long commands wait for an exclusive holder once it has its databases. After that they are refused until it ends.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(30);

@@ -161,7 +161,7 @@ impl Transaction {
     pub async fn swap(&mut self, pairs: &[(Database, Database)]) -> Result<(), OpError> {
         let Renaming { coordinator, unsettled, .. } = self.renaming()?;
         if !coordinator.may_swap() && pairs.iter().any(|(one, other)| one != other) {
-            *unsettled = coordinator.exclusive().map(Exclusive::databases).unwrap_or_default();
+            *unsettled = coordinator.exclusive().map_or_default(Exclusive::databases);
             return Err(OpError::Unsettled);
         }
         self.swap_unsettled(pairs).await

@@ -191,7 +191,7 @@ mod tests {
 
     fn get(coordinator: &Coordinator, name: &'static str) -> String {
         let row = coordinator.get(key(name)).now_or_never().unwrap().unwrap();
-        row.map_or_else(String::new, |row| String::from_utf8(row.content.inline_data().to_vec()).unwrap())
+        row.map_or_default(|row| String::from_utf8(row.content.inline_data().to_vec()).unwrap())
     }
 
     #[test]

@@ -150,7 +150,7 @@ impl Coverage {
         rows.retain(|row| !self.is_overwritten(&row.key));
         rows.append(&mut self.saved);
         self.saved_bytes = 0;
-        self.overwritten = next.map(|next| self.overwritten.split_off(&next)).unwrap_or_default();
+        self.overwritten = next.map_or_default(|next| self.overwritten.split_off(&next));
         self.unread = Ok(next);
         let (media_types, rows) = rows.into_iter().partition(|row| row.key.database().is_hidden());
         Ok(Page { rows, media_types, is_last: next.is_none() })

@@ -44,7 +44,7 @@ use crate::{Busy, OpError};
 
 const SNAPSHOTS_MAX: usize = 8;
 /// A snapshot that nobody reads for this long is closed.
-const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
+const IDLE_MAX: Duration = Duration::from_mins(10);
 /// How often a snapshot that nobody reads checks whether it has to give its memory up.
 const IDLE_CHECK: Duration = Duration::from_secs(1);
 /// How long a new snapshot waits for writes in flight.

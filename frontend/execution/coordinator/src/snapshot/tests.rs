@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::pin::pin;
 
@@ -114,7 +115,7 @@ async fn wrong_pages_aborted_snapshots_and_too_many_snapshots_are_refused() {
     let (id, ..) = coordinator.begin_snapshot().await.unwrap();
     assert_eq!(coordinator.snapshot_page(&id, 1).await.unwrap_err(), SnapshotError::WrongPage { next: 0 });
     coordinator.flush(Databases::CLIENTS).await.unwrap();
-    assert!(matches!(coordinator.snapshot_page(&id, 0).await, Err(SnapshotError::Gone(_))));
+    assert_matches!(coordinator.snapshot_page(&id, 0).await, Err(SnapshotError::Gone(_)));
     for _ in 1..SNAPSHOTS_MAX {
         coordinator.begin_snapshot().await.unwrap();
     }
@@ -139,7 +140,7 @@ async fn a_failed_transaction_before_the_cut_or_a_takeover_aborts_the_snapshot()
         begin.await.map(|(id, moment, _)| (id, moment)),
         coordinator.snapshots().begin(earlier(), None, &Default::default(), Default::default).await,
     ] {
-        assert!(matches!(coordinator.snapshot_page(&begun.unwrap().0, 0).await, Err(SnapshotError::Gone(_))));
+        assert_matches!(coordinator.snapshot_page(&begun.unwrap().0, 0).await, Err(SnapshotError::Gone(_)));
     }
 }
 

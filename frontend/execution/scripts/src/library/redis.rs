@@ -120,7 +120,7 @@ fn single(args: &Args<'_>, field: &str) -> Result<Value, Raise> {
     };
     if field == "err" {
         let text = text.to_string_lossy();
-        let text = text.strip_prefix('-').unwrap_or(&text);
+        let text = text.trim_prefix('-');
         return Ok(error_table(args.lua, with_code(text).trim_end_matches(['\r', '\n']))?);
     }
     Ok(reply::single(args.lua, field, text)?)

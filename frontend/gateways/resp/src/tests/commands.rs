@@ -1,5 +1,7 @@
 //! Tests of COMMAND, CONFIG, INFO, SLOWLOG, LATENCY and minor server commands.
 
+use std::assert_matches;
+
 use redis_protocol::resp2::decode::decode;
 use redis_protocol::resp2::types::OwnedFrame;
 use tercet_session::command::table::TABLE;
@@ -38,11 +40,11 @@ async fn command_docs_have_the_shape_that_redis_cli_asserts() {
     let docs = array(ask_frame(&mut client, "COMMAND DOCS").await);
     assert_eq!(docs.len(), 2 * TABLE.commands().count());
     for pair in docs.chunks(2) {
-        assert!(matches!(&pair[0], OwnedFrame::BulkString(_)));
+        assert_matches!(&pair[0], OwnedFrame::BulkString(_));
         let fields = array(pair[1].clone());
         for field in fields.chunks(2) {
             let is_list = [bulk("subcommands"), bulk("arguments")].contains(&field[0]);
-            assert!(matches!(&field[0], OwnedFrame::BulkString(_)));
+            assert_matches!(&field[0], OwnedFrame::BulkString(_));
             assert_eq!(is_list, matches!(&field[1], OwnedFrame::Array(_)), "{field:?}");
         }
     }

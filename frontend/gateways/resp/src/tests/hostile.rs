@@ -1,5 +1,7 @@
 //! Tests of malformed, oversized and otherwise hostile input.
 
+use std::assert_matches;
+
 use tercet_admission::PARTIAL_BYTES_FREE;
 use tokio::io::AsyncWriteExt;
 
@@ -23,7 +25,7 @@ async fn protocol_errors_are_answered_and_end_the_connection() {
         client.send(format!("PING\r\n{input}PING\r\n")).await;
         let (rest, end) = client.finish().await;
         assert_eq!(rest, format!("+PONG\n-ERR Protocol error: {error}\n"));
-        assert!(matches!(end, End::Protocol));
+        assert_matches!(end, End::Protocol);
     }
 }
 
@@ -57,7 +59,7 @@ async fn http_is_not_answered() {
         let (rest, end) = client.closed().await;
         // The error for the line `GET / HTTP/1.1` is dropped too, since it was not sent before the header was read.
         assert_eq!(rest, "");
-        assert!(matches!(end, End::CrossProtocol));
+        assert_matches!(end, End::CrossProtocol);
         assert_eq!(server.engine.submitted(), 0);
     }
 }
@@ -100,7 +102,7 @@ async fn a_huge_command_is_cut_off_at_its_bound() {
 async fn a_client_that_does_not_read_is_cut_off() {
     let mut client = TestServer::new().connect();
     client.send(counting_pipeline(20).0).await;
-    assert!(matches!(client.task.await.unwrap(), End::SlowReader));
+    assert_matches!(client.task.await.unwrap(), End::SlowReader);
 }
 
 #[tokio::test]
@@ -114,7 +116,7 @@ async fn incomplete_commands_of_all_clients_have_a_bound() {
     greedy.send(format!("*2\r\n$4\r\nECHO\r\n$9000000\r\n{}", "x".repeat(PARTIAL_BYTES_FREE + 1))).await;
     let (rest, end) = greedy.finish().await;
     assert_eq!(rest, "-BUSY too many bytes of incomplete commands are held; nothing was done\n");
-    assert!(matches!(end, End::Protocol));
+    assert_matches!(end, End::Protocol);
     drop(modest.finish().await);
     assert_eq!(server.gateway.budgets().input().bytes(), others);
 }

@@ -1,5 +1,6 @@
 //! Work that needs more memory than the frontend has: it waits, or is refused, and harms nothing else.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use tercet_common::memory::{Headroom, OUT_OF_MEMORY};
@@ -57,7 +58,7 @@ async fn a_client_that_does_not_read_is_disconnected_once_the_frontend_is_at_its
     headroom.set_resident(64 * MIB);
     assert_eq!(prompt.ask_text("GET k").await.len(), 500_000);
     let end = tokio::time::timeout(Duration::from_secs(2), &mut slow.task).await;
-    assert!(matches!(end, Ok(Ok(End::SlowReader))), "{end:?}");
+    assert_matches!(end, Ok(Ok(End::SlowReader)));
     prompt.ok("SET small 1").await;
 }
 
@@ -72,7 +73,7 @@ async fn a_frontend_far_above_its_ceiling_keeps_no_long_reply_and_hardly_waits_f
     // A write has taken effect, so no error may stand for its reply.
     client.send("GETDEL k\r\n").await;
     let end = tokio::time::timeout(Duration::from_millis(500), &mut client.task).await;
-    assert!(matches!(end, Ok(Ok(End::SlowReader))), "{end:?}");
+    assert_matches!(end, Ok(Ok(End::SlowReader)));
     client.expect("$500000\r\n").await;
 }
 

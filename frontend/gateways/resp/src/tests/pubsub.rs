@@ -1,6 +1,8 @@
 //! Pub/Sub, and when keyspace events are sent. `testing/differential` compares their names with
 //! Redis.
 
+use std::assert_matches;
+
 use tercet_coordinator::OpError;
 
 use super::support::TestServer;
@@ -102,7 +104,7 @@ async fn a_slow_subscriber_is_cut_off_and_the_others_get_everything_in_order() {
         writer.send(format!("PUBLISH a {n:04000}\r\n")).await;
         fast.expect(frame('>', &format!("message a {n:04000}"))).await;
     }
-    assert!(matches!(slow.closed().await.1, End::SlowReader));
+    assert_matches!(slow.closed().await.1, End::SlowReader);
 }
 
 #[tokio::test]
@@ -116,7 +118,7 @@ async fn no_reply_is_written_after_a_push_was_dropped() {
     client.send("PUBLISH a 1\r\n").await;
     let (rest, end) = client.closed().await;
     assert_eq!(rest, "");
-    assert!(matches!(end, End::SlowReader), "{end:?}");
+    assert_matches!(end, End::SlowReader);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,6 +1,7 @@
 //! The ways in which clients send their commands: before they read, without reading at all, muted, and to a
 //! frontend that is starting.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use tercet_admission::Budget;
@@ -44,7 +45,7 @@ async fn a_pipeline_beyond_the_budget_is_answered_up_to_a_command_and_refused_fr
     // The input ends at any byte, so the last INCR may or may not be followed by its ECHO.
     assert!(count < 50 && counting_pipeline(count).1.replace("\r\n", "\n").starts_with(replies));
     assert_eq!((replies.matches(':').count(), refusal), (count, &*format!("{PIPELINE_TOO_LONG}\n")));
-    assert!(matches!(end, End::SlowReader));
+    assert_matches!(end, End::SlowReader);
 
     // The rest is served in shorter pipelines, within the same budget.
     let (mut client, (commands, replies)) = (server.connect_within(Budget::new(0)), counting_pipeline(1));
@@ -59,7 +60,7 @@ async fn nothing_is_read_ahead_for_a_client_that_has_not_logged_in() {
     let mut client = TestServer::with_password("secret").connect();
     let commands = frame('*', &format!("NOPE {}", "x".repeat(120))).repeat(20_000);
     client.stream.write_all(commands.as_bytes()).await.unwrap_err();
-    assert!(matches!(client.task.await.unwrap(), End::SlowReader));
+    assert_matches!(client.task.await.unwrap(), End::SlowReader);
 }
 
 #[tokio::test]

@@ -1,5 +1,7 @@
 //! AUTH, HELLO, SELECT, QUIT, RESET, CLIENT.
 
+use std::assert_matches;
+
 use super::support::TestServer;
 use crate::connection::End;
 
@@ -110,7 +112,7 @@ async fn commands_before_quit_are_answered_and_later_ones_are_not() {
     client.send("PING\r\nQUIT\r\nPING\r\n").await;
     let (rest, end) = client.closed().await;
     assert_eq!(rest, "+PONG\n+OK\n");
-    assert!(matches!(end, End::Closed));
+    assert_matches!(end, End::Closed);
     assert!(server.gateway.clients.is_empty());
 }
 
@@ -174,11 +176,11 @@ async fn clients_are_listed_and_killed() {
     first.ask("CLIENT KILL ID", "-ERR No such client\r\n").await;
     first.ask("CLIENT KILL ID 2 SKIPME", "-ERR syntax error\r\n").await;
     first.ask("CLIENT KILL ID 2", ":1\r\n").await;
-    assert!(matches!(second.closed().await, (rest, End::Killed) if rest.is_empty()));
+    assert_matches!(second.closed().await, (rest, End::Killed) if rest.is_empty());
     first.ask("CLIENT KILL TYPE normal", ":1\r\n").await;
-    assert!(matches!(third.closed().await.1, End::Killed));
+    assert_matches!(third.closed().await.1, End::Killed);
     first.ask("CLIENT KILL ADDR 127.0.0.1:5000 SKIPME no", ":1\r\n").await;
-    assert!(matches!(first.closed().await.1, End::Closed));
+    assert_matches!(first.closed().await.1, End::Closed);
 }
 
 #[tokio::test]

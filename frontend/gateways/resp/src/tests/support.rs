@@ -38,7 +38,7 @@ impl TestServer {
     /// A server whose connections never run out of time. Pausing tokio's clock does not stop a
     /// connection's turn from ending, so a test needs this if it depends on where a pipeline is split.
     pub(super) fn with_endless_turns() -> Self {
-        Self::with_turns_of(Duration::from_secs(86_400))
+        Self::with_turns_of(Duration::from_hours(24))
     }
 
     pub(super) fn with_password(password: &str) -> Self {

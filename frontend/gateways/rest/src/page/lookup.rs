@@ -52,7 +52,7 @@ pub(super) async fn render(out: &mut Html, caller: &Caller, wanted: &Result<Opti
         include_str!("keys.html"),
         key = Escaped(&String::from_utf8_lossy(key.map_or(&[], Key::as_bytes))),
         last_database = caller.app.coordinator.databases() - 1,
-        database = key.map(Key::database).unwrap_or_default(),
+        database = key.map_or_default(Key::database),
         copies = section.0,
     ));
 }

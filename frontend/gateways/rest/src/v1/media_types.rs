@@ -28,7 +28,7 @@ use crate::json::{self, Text};
 use crate::problem::Problem;
 
 const MEDIA_TYPE_BYTES_MAX: usize = 1024;
-const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
+const SWEEP_INTERVAL: Duration = Duration::from_hours(1);
 /// How often the sweep of unused media type records checks the number of evicted keys, to decide whether to
 /// start early.
 const EVICTIONS_INTERVAL: Duration = Duration::from_secs(30);

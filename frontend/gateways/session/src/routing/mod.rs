@@ -143,7 +143,7 @@ impl Routing {
         if let Some(guard) = self.within.clone() {
             return Ok(Route::Shard(ShardHold { guard, slot: None }));
         }
-        let watched = queue.map(|_| session.watching.slots()).unwrap_or_default();
+        let watched = queue.map_or_default(|_| session.watching.slots());
         let (slot, map) = (named.or(watched.first().copied()), shards.map());
         let place = slot.map(|slot| (slot, map.find(PartitionId::of_slot(slot))));
         if map.leads_elsewhere() && !matches!(place, Some((_, None))) {

@@ -22,7 +22,7 @@ const INTERVAL: Duration = Duration::from_millis(200);
 /// The interval at which a standby asks for updates while there is no index, and after a failure.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The time after a mirror's creation before which it is not copied again if it has lost its contents.
-const GIVEN_UP_FOR: Duration = Duration::from_secs(600);
+const GIVEN_UP_FOR: Duration = Duration::from_mins(10);
 /// The number of expired documents that one turn of a mirror's upkeep drops. It is small because a
 /// failover may have to wait for the turn.
 const EXPIRED_AT_ONCE: usize = 256;

@@ -15,7 +15,7 @@ use crate::words::{Words, keyword};
 const OPERATIONS_MAX: usize = 1024;
 const SORT_KEYS_MAX: usize = 32;
 const CURSOR_COUNT_DEFAULT: usize = 1000;
-const CURSOR_IDLE_MAX: Duration = Duration::from_secs(300);
+const CURSOR_IDLE_MAX: Duration = Duration::from_mins(5);
 
 #[derive(Default)]
 pub(crate) struct Aggregate {

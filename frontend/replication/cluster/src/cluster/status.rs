@@ -214,7 +214,7 @@ fn worker(worker: WorkerView, clock_skew_seconds: i64) -> WorkerStatus {
     let seen = worker.seen.as_ref();
     WorkerStatus {
         address: seen.map(|s| s.address.clone()),
-        zone: seen.map(|s| s.zone.clone()).unwrap_or_default(),
+        zone: seen.map_or_default(|s| s.zone.clone()),
         health: worker.health,
         breaker: Breaker::Disconnected,
         link_error: None,

@@ -64,6 +64,8 @@ impl Load {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -79,8 +81,8 @@ mod tests {
         let load = Load::default();
         load.note_transactions(5);
         assert_eq!((load.admit(1), load.total()), (Ok(()), 6));
-        assert!(matches!(load.more_requests(), MoreRequests::Unlikely));
+        assert_matches!(load.more_requests(), MoreRequests::Unlikely);
         load.started(1);
-        assert!(matches!(load.more_requests(), MoreRequests::Likely));
+        assert_matches!(load.more_requests(), MoreRequests::Likely);
     }
 }

@@ -9,7 +9,7 @@ use crate::TICK;
 
 /// If a timer tick is late by more than this, the process is taken to have been stalled.
 const HELD_UP: Duration = Duration::from_millis(50);
-const SLEEP_MAX: Duration = Duration::from_secs(60);
+const SLEEP_MAX: Duration = Duration::from_mins(1);
 const UNSET: u64 = u64::MAX;
 
 /// The time of a core's next timer in microseconds since the origin, or [`UNSET`]. It has a cache line of its own,
@@ -94,7 +94,7 @@ mod tests {
 
     use super::*;
 
-    const HOUR: Duration = Duration::from_secs(3_600);
+    const HOUR: Duration = Duration::from_hours(1);
 
     #[test]
     fn only_a_timer_before_the_recorded_one_is_earlier() {

@@ -46,6 +46,8 @@ impl DrainOrders {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use futures_util::FutureExt;
 
     use super::*;
@@ -56,13 +58,13 @@ mod tests {
         let place = || Box::pin(orders.place("w1".to_owned(), true));
         let mut waiting = Vec::from_iter((0..ORDERS_MAX).map(|_| place()));
         assert!(waiting.iter_mut().all(|order| order.now_or_never().is_none()));
-        assert!(matches!(place().now_or_never(), Some(Err(DrainError::Undecided(_)))));
+        assert_matches!(place().now_or_never(), Some(Err(DrainError::Undecided(_))));
 
         let mut receiver = orders.take_receiver().unwrap();
         assert!(orders.take_receiver().is_none());
         receiver.try_recv().unwrap().decided.send(Ok(())).unwrap();
         drop(receiver);
-        assert!(matches!(waiting.remove(0).now_or_never(), Some(Ok(()))));
-        assert!(matches!(waiting.remove(0).now_or_never(), Some(Err(DrainError::Undecided(_)))));
+        assert_matches!(waiting.remove(0).now_or_never(), Some(Ok(())));
+        assert_matches!(waiting.remove(0).now_or_never(), Some(Err(DrainError::Undecided(_))));
     }
 }

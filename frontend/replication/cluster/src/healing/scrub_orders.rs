@@ -122,6 +122,8 @@ impl ScrubOrders {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
@@ -129,15 +131,15 @@ mod tests {
         let (orders, id) = (ScrubOrders::default(), PartitionId::MIN);
         let state = || orders.order(id, || None);
         orders.began(id);
-        assert!(matches!(state().await, ScrubState::Running));
+        assert_matches!(state().await, ScrubState::Running);
         assert_eq!(orders.take_new().await, [id]);
         orders.ended(id, Findings::default(), None);
-        assert!(matches!(state().await, ScrubState::Running));
+        assert_matches!(state().await, ScrubState::Running);
         orders.began(id);
         orders.ended(id, Findings::default(), Some("no answer".to_owned()));
-        assert!(matches!(state().await, ScrubState::Blocked { .. }));
+        assert_matches!(state().await, ScrubState::Blocked { .. });
         orders.began(id);
         orders.ended(id, Findings::default(), None);
-        assert!(matches!(state().await, ScrubState::Done(_)));
+        assert_matches!(state().await, ScrubState::Done(_));
     }
 }

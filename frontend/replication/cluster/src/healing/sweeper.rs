@@ -35,7 +35,7 @@ const STEPS_AT_ONCE_MAX: usize = 16;
 
 /// A read-only cluster sweeps only its hidden keys. It does so rarely, because the workers have to pass over all the
 /// expired keys of clients that it keeps. Only a round that has succeeded and left no rows starts this interval.
-const READ_ONLY_INTERVAL: Duration = Duration::from_secs(10 * 60);
+const READ_ONLY_INTERVAL: Duration = Duration::from_mins(10);
 
 const CLOCK_SPREAD: Duration = Duration::from_millis(time::CLOCK_SPREAD_MS);
 

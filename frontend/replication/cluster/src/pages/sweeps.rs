@@ -105,7 +105,7 @@ impl Pages {
         while let Some(first) = written.first() {
             let (found, next) = self.list_pages(scans, first.partition, 0, began).await;
             listed.extend(found.into_iter().filter(|(owner, _)| written.contains(owner)));
-            written = next.map(|next| written.split_off(&RowId::start_of(next))).unwrap_or_default();
+            written = next.map_or_default(|next| written.split_off(&RowId::start_of(next)));
         }
         listed
     }

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use proptest::prelude::*;
 use tercet_common::message::Refusal;
 use tercet_common::{Ballot, Content, KeyHash, Row, SyncRequest};
@@ -85,7 +87,7 @@ fn an_older_version_that_comes_late_is_refused() {
     for worker in 0..3 {
         for chosen in [false, true] {
             let outcome = world.0.lock().workers[worker].put(late.clone(), chosen);
-            assert!(matches!(outcome, Err(Refusal::GcThreshold { .. })));
+            assert_matches!(outcome, Err(Refusal::GcThreshold { .. }));
         }
     }
 }

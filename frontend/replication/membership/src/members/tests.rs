@@ -1,5 +1,7 @@
 //! Tests of the registry of workers. Times are given in whole seconds.
 
+use std::assert_matches;
+
 use tercet_common::mutants::{Mutant, fails_without};
 use tercet_ring::{Member, REPLICAS};
 
@@ -334,7 +336,7 @@ fn the_worker_with_the_rows_gets_its_place_back_from_one_that_came_first() {
     members.forms(1, &THREE);
     members.registers("w1", "other", 1, 0).unwrap();
     members.registers("w1", "u1", 1, 0).unwrap();
-    assert!(matches!(members.registers("w1", "other", 1, 0), Err(RegisterError::IdInUse { .. })));
+    assert_matches!(members.registers("w1", "other", 1, 0), Err(RegisterError::IdInUse { .. }));
 }
 
 #[test]

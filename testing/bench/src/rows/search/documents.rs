@@ -18,7 +18,7 @@ use crate::systems::postgres::Postgres;
 use crate::systems::tercet::Tercet;
 
 const QUERIES: [Operation; 4] = [Operation::Tag, Operation::Range, Operation::Words, Operation::Ranked];
-pub(super) const BUILD_DEADLINE: Duration = Duration::from_secs(900);
+pub(super) const BUILD_DEADLINE: Duration = Duration::from_mins(15);
 const POLL: Duration = Duration::from_millis(10);
 
 impl Bench<'_> {

@@ -174,7 +174,7 @@ async fn store(at: SocketAddr, ids: Range<u64>, mut write: impl FnMut(u64) -> Cm
         }
         // The writes can be repeated, and an index that is behind refuses some.
         let attempt = async || pipeline.exec_async(&mut client).await.context("storing keys");
-        wait::until(Duration::from_secs(60), PAUSE, attempt).await?;
+        wait::until(Duration::from_mins(1), PAUSE, attempt).await?;
     }
     Ok(())
 }

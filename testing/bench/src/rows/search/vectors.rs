@@ -15,7 +15,7 @@ use crate::rows::{Bench, Report};
 use crate::systems::command::{command, finish};
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/search");
-const SCRIPT_DEADLINE: Duration = Duration::from_secs(3600);
+const SCRIPT_DEADLINE: Duration = Duration::from_hours(1);
 const EMBEDDING_DIMENSIONS: usize = 384;
 const RATE: &str = "1/s of processor time";
 

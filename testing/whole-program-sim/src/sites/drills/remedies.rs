@@ -77,7 +77,7 @@ impl Drill {
                 name.starts_with("tercet_absent_site") && value.contains(&identity)
             };
             let is_missed = source.info().await?.iter().any(is_about_heir);
-            is_missed.then_some(()).ok_or_else(|| format!("{source} does not miss {heir}"))
+            is_missed.ok_or_else(|| format!("{source} does not miss {heir}"))
         };
         self.retry_step(is_missed).await?;
         if source.demote(false).await.is_ok() {

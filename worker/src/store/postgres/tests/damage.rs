@@ -1,5 +1,6 @@
 //! Damage to rows, to the worker's own records, and to PostgreSQL's files.
 
+use std::assert_matches;
 use std::os::unix::fs::FileExt;
 
 use tercet_common::damage::Condition;
@@ -214,7 +215,7 @@ async fn a_new_promise_does_not_cover_up_a_damaged_record() {
     let store = opened(&database).await;
     admin.batch_execute("UPDATE tercet.partition SET floor.seq = 7 WHERE id = 0").await.unwrap();
     let kept = store.keep_promises(vec![(PartitionId::MIN, promise(1, 2, 3))]).await;
-    assert!(matches!(kept, Err(StoreError::Broken(_))), "{kept:?}");
+    assert_matches!(kept, Err(StoreError::Broken(_)));
     store.lost().await;
 }
 
@@ -390,7 +391,7 @@ async fn a_rebuild_that_cannot_be_done_does_not_keep_the_worker_out() {
     let store = opened(&database).await;
     admin.batch_execute(FORBID).await.unwrap();
     store.session().unwrap().failed(&StoreError::Broken("an internal error that does not repeat".into()));
-    assert!(matches!(store.open().await, Err(StoreError::Failed(_))));
+    assert_matches!(store.open().await, Err(StoreError::Failed(_)));
     assert!(!store.open().await.unwrap().was_rebuilt);
 }
 

@@ -1,5 +1,7 @@
 //! Reading a stopped worker's database.
 
+use std::assert_matches;
+
 use super::super::examine::examine;
 use super::*;
 
@@ -23,7 +25,7 @@ async fn an_examination_sees_the_redo_log_and_changes_nothing() {
     assert_eq!(read_one(&*examined.store, "{t}overtaken").await.as_ref(), Some(&rows[1]));
     rows.sort_by_key(place_of);
     assert_eq!(suite::all_pages(&*examined.store, suite::everything()).await, rows);
-    assert!(matches!(examined.store.commit(batch([row("k", 4, "v")])).await, CommitOutcome::Aborted(_)));
+    assert_matches!(examined.store.commit(batch([row("k", 4, "v")])).await, CommitOutcome::Aborted(_));
     assert!(refusal(&store(&database)).await.contains("another worker"));
     examined.store.renew_identity().await.unwrap_err();
     assert!(dump().await == before);

@@ -1,5 +1,7 @@
 //! The store of a sole worker, in a database that belongs to an application or on a managed service.
 
+use std::assert_matches;
+
 use futures_util::future::join_all;
 use tercet_monitoring::limit::HeldWrites;
 
@@ -122,7 +124,7 @@ async fn the_data_stops_growing_below_the_limit_and_deleting_ends_that() {
         was_warned =
             crate::symptoms::of_disk(store.usage()).is_some_and(|it| it.cause.contains("limit of 64 MiB"));
         let outcome = commit_measured(&store, batch([row(&keys.to_string(), 1, &value)])).await;
-        assert!(matches!(outcome, CommitOutcome::Committed { .. }), "{outcome:?}");
+        assert_matches!(outcome, CommitOutcome::Committed { .. });
         keys += 1;
     }
     let bytes = number(&admin, SCHEMA_BYTES).await;
@@ -147,17 +149,17 @@ async fn dead_rows_beside_a_long_transaction_stay_within_the_limit() {
             commit_measured(&store, if is_logged { known(rows) } else { batch(rows) }).await
         };
         let limit = || store.usage().limit.unwrap();
-        let mut commits_while_held = 0;
+        let mut holds = Vec::new();
         let refused = loop {
             match overwrite().await {
-                CommitOutcome::Committed { .. } => {
-                    commits_while_held += u32::from(limit().held != HeldWrites::None)
-                }
+                CommitOutcome::Committed { .. } => holds.push(limit().held),
                 outcome => break outcome,
             }
         };
-        assert!(matches!(refused, CommitOutcome::Aborted(StoreError::DiskFull(_))), "{refused:?}");
-        assert!(commits_while_held > 10, "deletions have a reserve");
+        assert_matches!(refused, CommitOutcome::Aborted(StoreError::DiskFull(_)));
+        // Each reserve is 4 MiB, of which one commit takes up to 2 with its logged rows.
+        assert!(holds.contains(&HeldWrites::Growing), "deletions have a reserve: {holds:?}");
+        assert!(holds.contains(&HeldWrites::All), "writes that were accepted have a reserve: {holds:?}");
         until("the snapshot is known to last", async || limit().refused() == HeldWrites::All).await;
         assert!(number(&admin, SCHEMA_BYTES).await <= BYTES_MAX_MIN.cast_signed());
         assert!(read_one(&store, "0").await.is_some() && store.probe_commit().await.is_ok());
@@ -165,7 +167,7 @@ async fn dead_rows_beside_a_long_transaction_stay_within_the_limit() {
         drop(dump);
         until("the data may grow", async || limit().held == HeldWrites::None).await;
         assert!(!store.usage().is_short_of_disk);
-        assert!(matches!(overwrite().await, CommitOutcome::Committed { .. }));
+        assert_matches!(overwrite().await, CommitOutcome::Committed { .. });
     }
 }
 
@@ -219,7 +221,7 @@ async fn a_commit_that_is_cancelled_before_the_standby_has_it_is_unknown() {
     for store in stores {
         let cancel = until("the commit waits", async || number(&admin, CANCEL).await > 0);
         let (outcome, ()) = join(store.commit(batch([row("k", 1, "v")])), cancel).await;
-        assert!(matches!(outcome, CommitOutcome::Unknown(StoreError::Unreachable(_))), "{outcome:?}");
+        assert_matches!(outcome, CommitOutcome::Unknown(StoreError::Unreachable(_)));
         store.lost().await;
     }
 }
@@ -307,7 +309,7 @@ async fn nothing_is_committed_to_a_journal_that_a_restore_has_replaced() {
     put(&store, row("k", 1, "v")).await;
     connect(&database).await.batch_execute(REPLACE).await.unwrap();
     let outcome = store.commit(batch([row("k", 2, "v")])).await;
-    assert!(matches!(outcome, CommitOutcome::Aborted(StoreError::Unreachable(_))), "{outcome:?}");
+    assert_matches!(outcome, CommitOutcome::Aborted(StoreError::Unreachable(_)));
     assert_eq!(count(&admin, "journal").await, 0);
     assert!(store.check_lock().await.is_err());
     assert!(matches!(store.open().await, Err(StoreError::Unreachable(_))), "one lock has one life");

@@ -1,5 +1,6 @@
 //! Tests of how a running worker reacts to the actions of administrators and other sessions on its database.
 
+use std::assert_matches;
 use std::time::Instant;
 
 use tercet_monitoring::symptom::Name;
@@ -13,7 +14,7 @@ async fn lasting(store: &PostgresStore) -> Vec<Name> {
     store.probe_commit().await.unwrap();
     let session = store.session().unwrap();
     let looked = session.control.query_one(&session.statements.as_ref().unwrap().look, &[]).await.unwrap();
-    store.monitor.see(&looked, Instant::now() + Duration::from_secs(3_600));
+    store.monitor.see(&looked, Instant::now() + Duration::from_hours(1));
     store.symptoms().iter().map(|symptom| symptom.name).collect()
 }
 
@@ -56,7 +57,7 @@ async fn a_truncated_table_becomes_a_hole_and_a_vacuumed_one_does_not() {
 
     admin.batch_execute("TRUNCATE tercet.entry").await.unwrap();
     until("the store is lost", async || store.probe_commit().await.is_err()).await;
-    assert!(matches!(store.open().await, Err(StoreError::Broken(_))));
+    assert_matches!(store.open().await, Err(StoreError::Broken(_)));
     assert!(store.open().await.unwrap().partitions.iter().all(|partition| !partition.holes.is_empty()));
 }
 
@@ -70,7 +71,7 @@ async fn a_truncation_is_noticed_although_the_worker_was_not_running() {
     admin.batch_execute("TRUNCATE tercet.entry").await.unwrap();
 
     let next = PostgresStore { monitor: Arc::new(Monitor::new(0)), ..store };
-    assert!(matches!(next.open().await, Err(StoreError::Broken(_))));
+    assert_matches!(next.open().await, Err(StoreError::Broken(_)));
     assert!(next.open().await.unwrap().partitions.iter().all(|partition| !partition.holes.is_empty()));
 }
 

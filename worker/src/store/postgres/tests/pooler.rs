@@ -36,7 +36,7 @@ impl Pooler {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(60), listening).await.expect("PgBouncer starts");
+        tokio::time::timeout(Duration::from_mins(1), listening).await.expect("PgBouncer starts");
         pooler
     }
 
@@ -109,7 +109,7 @@ async fn a_sole_worker_runs_behind_pooling_by_session() {
                 }
             }
         };
-        let store = tokio::time::timeout(Duration::from_secs(60), opening).await.expect("the store opens");
+        let store = tokio::time::timeout(Duration::from_mins(1), opening).await.expect("the store opens");
         put(&store, row("k", seq, "v")).await;
         store.check_lock().await.unwrap();
         store.close().await;

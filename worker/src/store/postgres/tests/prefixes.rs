@@ -1,5 +1,6 @@
 //! Listings through the prefix index.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
@@ -46,7 +47,7 @@ async fn a_large_table_gets_an_index_that_finds_rare_prefixes_and_is_scrubbed() 
     // A listing of pages must not have to pass over these.
     let elsewhere = |row: Row| Row { key: row.key.clone().within(Database::new(1).unwrap()), ..row };
     let rows = rows.chain((0..1_000).map(|n| elsewhere(row(&format!("other:{n}"), 1, "v"))));
-    assert!(matches!(store.commit(batch(rows)).await, CommitOutcome::Committed { .. }));
+    assert_matches!(store.commit(batch(rows)).await, CommitOutcome::Committed { .. });
     put(&store, Row { content: Content::Tombstone, ..row("r:deleted", 1, "") }).await;
     until("the rows are in the table", async || count(&admin, "entry").await == 13_009).await;
     admin.batch_execute("ANALYZE tercet.entry").await.unwrap();
@@ -87,16 +88,13 @@ async fn a_large_table_gets_an_index_that_finds_rare_prefixes_and_is_scrubbed() 
     put(&store, lost).await;
     until("the row is in the table", async || count(&admin, "entry").await == 13_010).await;
     admin.execute(takes_rows, &[&true]).await.unwrap();
-    assert!(matches!(prefixes::check(&session.readers, partition).await, Err(StoreError::Broken(_))));
+    assert_matches!(prefixes::check(&session.readers, partition).await, Err(StoreError::Broken(_)));
 
     let pages = KeyFilter { database: Database::PAGES, ..KeyFilter::default() };
     for (names, access) in [(0..50, Some(Access::PageIndex)), (50..4_100, None)] {
         let page =
             |n| Row { key: Key::new(Database::PAGES, format!("page:{n}")).unwrap(), ..row("", 1, "v") };
-        assert!(matches!(
-            store.commit(batch(names.clone().map(page))).await,
-            CommitOutcome::Committed { .. }
-        ));
+        assert_matches!(store.commit(batch(names.clone().map(page))).await, CommitOutcome::Committed { .. });
         until("the pages are in the table", async || count(&admin, "entry").await == 13_010 + names.end)
             .await;
         assert_eq!(prefixes::access(&session, &pages).await, Ok(access));

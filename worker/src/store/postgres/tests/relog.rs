@@ -1,5 +1,7 @@
 //! Evictions of rows that are still in the memtable.
 
+use std::assert_matches;
+
 use tercet_common::PartitionId;
 
 use super::*;
@@ -20,7 +22,7 @@ fn eviction(versions: &[(&str, u64)]) -> PartitionChange {
 
 async fn evict(store: &PostgresStore, versions: &[(&str, u64)]) {
     let outcome = store.change(eviction(versions)).await;
-    assert!(matches!(outcome, CommitOutcome::Committed { .. }), "{outcome:?}");
+    assert_matches!(outcome, CommitOutcome::Committed { .. });
 }
 
 async fn stored(store: &PostgresStore) -> Vec<Row> {
@@ -88,7 +90,7 @@ async fn an_eviction_that_cannot_log_the_other_rows_has_no_effect() {
     log(&store, rows.clone()).await;
     admin.batch_execute("ALTER TABLE tercet.redo ADD CHECK (false) NOT VALID").await.unwrap();
     let outcome = store.change(eviction(&[("{t}dead", 5)])).await;
-    assert!(matches!(outcome, CommitOutcome::Aborted(_)), "{outcome:?}");
+    assert_matches!(outcome, CommitOutcome::Aborted(_));
     assert_eq!((count(&admin, "entry").await, stored(&store).await), (1, rows.clone()));
     drop(store);
     end_backends(&admin).await;
@@ -126,7 +128,7 @@ async fn an_eviction_that_is_abandoned_after_its_commit_loses_the_store() {
         () = evict(&store, &[("{t}dead", 5)]) => panic!("the eviction has not waited for the scan"),
         () = until("the eviction waits for the scan", async || session.redo.is_removal_waiting()) => {}
     }
-    assert!(matches!(store.probe_commit().await, Err(StoreError::Unreachable(_))));
+    assert_matches!(store.probe_commit().await, Err(StoreError::Unreachable(_)));
 }
 
 #[tokio::test]
@@ -140,5 +142,5 @@ async fn an_eviction_that_waits_for_a_batch_leaves_the_permits_to_other_repairs(
     let permits = [(); super::super::REPAIRS_MAX].map(|()| session.writers.repair_turn().now_or_never());
     assert!(permits.into_iter().all(|permit| permit.is_some()));
     drop(turn);
-    assert!(matches!(evicting.await, CommitOutcome::Committed { .. }));
+    assert_matches!(evicting.await, CommitOutcome::Committed { .. });
 }

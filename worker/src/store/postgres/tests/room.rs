@@ -1,5 +1,7 @@
 //! Tests of how the store measures its disk, and how it behaves when space is short.
 
+use std::assert_matches;
+
 use super::super::bulk::Bulk;
 use super::super::error::statement_error;
 use super::super::{earlier, footprint, rebuild, shortage, vacuum};
@@ -11,7 +13,7 @@ async fn deleted_rows_count_as_room_and_not_as_data() {
     let (database, admin) = migrated_database().await;
     let (store, value) = (opened(&database).await, "v".repeat(20_000));
     let rows = (0..200).map(|n| row(&n.to_string(), 1, &value));
-    assert!(matches!(store.commit(batch(rows)).await, CommitOutcome::Committed { .. }));
+    assert_matches!(store.commit(batch(rows)).await, CommitOutcome::Committed { .. });
     until("the rows are in the table", async || count(&admin, "entry").await == 200).await;
     let session = store.session().unwrap();
     let measure = async || {
@@ -22,7 +24,9 @@ async fn deleted_rows_count_as_room_and_not_as_data() {
     assert!((4_000_000..4_200_000).contains(&stored) && reusable < 200_000, "{stored}, {reusable}");
 
     admin.batch_execute("DELETE FROM tercet.entry WHERE key_hash < '\\x80'").await.unwrap();
-    vacuum::vacuum_all(&session).await.unwrap();
+    vacuum::without_time_limit(&session, async |client| vacuum::vacuum_all(&session, client).await)
+        .await
+        .unwrap();
     let (stored, reusable) = measure().await;
     assert!((1_500_000..2_600_000).contains(&stored) && reusable > 1_000_000, "{stored}, {reusable}");
 }
@@ -91,7 +95,7 @@ async fn a_shortage_ends_once_the_pages_pieces_and_tombstones_of_deleted_keys_ar
         let (database, admin) = database().await;
         let store = on_full_disk(&database).await;
         let rows = || (0..100).map(|n| row(&n.to_string(), 1, "v"));
-        assert!(matches!(store.commit(batch(rows())).await, CommitOutcome::Committed { .. }));
+        assert_matches!(store.commit(batch(rows())).await, CommitOutcome::Committed { .. });
         until("the rows are in the table", async || count(&admin, "entry").await == 100).await;
         admin.batch_execute(&enlarge).await.unwrap();
         assert!(stays_short(&store).await);
@@ -135,7 +139,7 @@ async fn bulk_work_is_ended_at_its_floor_and_not_begun_again() {
     };
     assert_eq!(bulk.run("sleeping", |_, _| 0, sleep(0)).await, Ok(()));
     let stopped = bulk.run("sleeping", |_, _| u64::MAX, sleep(600)).await;
-    assert!(matches!(stopped, Err(StoreError::DiskFull(_))), "{stopped:?}");
+    assert_matches!(stopped, Err(StoreError::DiskFull(_)));
     until("the backend has ended", async || client.is_closed()).await;
     assert_eq!(bulk.run("sleeping", |_, _| 0, async { Ok(()) }).await, stopped);
 }
@@ -143,7 +147,7 @@ async fn bulk_work_is_ended_at_its_floor_and_not_begun_again() {
 #[tokio::test]
 async fn only_the_migrations_of_an_existing_table_up_to_number_13_need_room() {
     let mut client = connect(&TestPostgres::shared().create_database()).await;
-    let timeout = std::time::Duration::from_secs(60);
+    let timeout = std::time::Duration::from_mins(1);
     assert_eq!(earlier::has_bulk_migrations(&client, timeout).await, Ok(false));
     client.batch_execute("CREATE SCHEMA tercet").await.unwrap();
     for (version, are_due) in [(5, true), (12, true), (13, false)] {

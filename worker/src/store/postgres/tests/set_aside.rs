@@ -1,5 +1,7 @@
 //! Records that a rebuild sets aside, and taking them back.
 
+use std::assert_matches;
+
 use tercet_common::{Epoch, PartitionId};
 
 use super::*;
@@ -151,7 +153,7 @@ async fn a_damaged_row_of_a_log_is_set_aside_too() {
     let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     admin.batch_execute("INSERT INTO tercet.redo VALUES (1e15, '\\x00', 0)").await.unwrap();
-    assert!(matches!(store.open().await, Err(StoreError::Broken(_))));
+    assert_matches!(store.open().await, Err(StoreError::Broken(_)));
     store.open().await.unwrap();
     assert_eq!(count(&admin, "set_aside WHERE source = 'redo' AND record->>'rows' = '\\x00'").await, 1);
 }

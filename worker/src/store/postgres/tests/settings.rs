@@ -1,5 +1,7 @@
 //! A worker under settings and changes of its schema that an administrator may make. `worker/SCHEMA.md` lists them.
 
+use std::assert_matches;
+
 use tercet_common::PartitionId;
 
 use super::super::connect::Target;
@@ -108,10 +110,10 @@ async fn a_publication_of_all_tables_fails_no_migration_and_no_statement() {
     assert_eq!(count(&admin, "key_count_change").await, 0);
     let closed =
         store.change(PartitionChange { closes_holes: true, ..PartitionChange::none(PartitionId::MIN) }).await;
-    assert!(matches!(closed, CommitOutcome::Committed { .. }), "{closed:?}");
+    assert_matches!(closed, CommitOutcome::Committed { .. });
 
     admin.batch_execute("UPDATE tercet.partition SET promised.n = 7").await.unwrap();
-    assert!(matches!(store.open().await, Err(StoreError::Broken(_))));
+    assert_matches!(store.open().await, Err(StoreError::Broken(_)));
     assert!(store.open().await.unwrap().was_rebuilt);
 }
 

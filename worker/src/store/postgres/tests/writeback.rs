@@ -20,7 +20,7 @@ async fn first_written(database: &str, postgres_data: Option<&Path>) -> Option<P
             file = written.recv() => file,
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), first).await.expect("it writes a file or ends")
+    tokio::time::timeout(Duration::from_mins(1), first).await.expect("it writes a file or ends")
 }
 
 #[tokio::test]

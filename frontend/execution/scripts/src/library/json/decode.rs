@@ -262,7 +262,7 @@ impl Reader<'_> {
 
 /// Whether C reads this as a number although JSON does not allow it.
 fn is_invalid_number(text: &[u8]) -> bool {
-    let unsigned = text.strip_prefix(b"-").unwrap_or(text);
+    let unsigned = text.trim_prefix(b"-");
     match unsigned {
         _ if text.starts_with(b"+") => true,
         [b'0', next, ..] => matches!(next, b'x' | b'X' | b'0'..=b'9'),

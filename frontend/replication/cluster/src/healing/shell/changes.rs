@@ -48,7 +48,7 @@ const COMPLETE_SHARE: usize = 4;
 const COMPLETE_EVERY: Duration = Duration::from_secs(5);
 /// The least time between two switches while further copies run beside interactive clients. Each switch holds up the
 /// writes of its partitions for several commits, and all writes if the transaction log is among them.
-const COMPLETE_BESIDE_CLIENTS_EVERY: Duration = Duration::from_secs(120);
+const COMPLETE_BESIDE_CLIENTS_EVERY: Duration = Duration::from_mins(2);
 /// How long to wait for puts in flight before changing their partition anyway. They are not lost:
 /// the new epoch determines their outcome.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(300);

@@ -172,8 +172,7 @@ fn tracking(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending,
     let (tracking, inbox) = (context.coordinator.hub().tracking(), context.session.client.inbox.clone());
     if switch.eq_ignore_ascii_case(b"on") {
         let mode = options.mode(context.session.tracking)?;
-        let prefixes =
-            options.prefixes(own_tracker(context).map(|old| old.prefixes.clone()).unwrap_or_default())?;
+        let prefixes = options.prefixes(own_tracker(context).map_or_default(|old| old.prefixes.clone()))?;
         tracking.start(Tracker {
             inbox,
             redirect: options.redirect,

@@ -174,7 +174,7 @@ impl Topology {
     /// A line of CLUSTER NODES. There is no cluster bus, so its port is 0.
     pub(super) fn line(&self, node: &Node) -> String {
         let Node { id, ip, port, is_master, epoch, slots, .. } = node;
-        let hostname = node.hostname().map(|name| format!(",{name}")).unwrap_or_default();
+        let hostname = node.hostname().map_or_default(|name| format!(",{name}"));
         let myself = if *id == self.nodes[self.asked].id { "myself," } else { "" };
         let (role, master) = if *is_master { ("master", "-") } else { ("slave", &*self.nodes[0].id) };
         let slots: Vec<_> = slots.iter().map(|range| format!(" {}-{}", range.start(), range.end())).collect();

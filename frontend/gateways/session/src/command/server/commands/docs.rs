@@ -130,7 +130,7 @@ fn name_of(argument: &Argument) -> String {
         (Shape::Value { name, .. }, _) => (*name).to_owned(),
         (_, Some(keyword)) => keyword.to_ascii_lowercase(),
         (shape, None) => {
-            let first = argument.parts().first().map(name_of).unwrap_or_default();
+            let first = argument.parts().first().map_or_default(name_of);
             first + if matches!(shape, Shape::OneOf(_)) { "-choice" } else { "-block" }
         }
     }

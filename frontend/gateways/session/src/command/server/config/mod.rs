@@ -110,7 +110,7 @@ const ENFORCEMENT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Returns the present value of a parameter, or an empty string for an unknown one.
 pub(crate) fn value(gateway: &Gateway, name: &str) -> String {
-    Parameter::find(name.as_bytes()).map(|parameter| parameter.value(gateway)).unwrap_or_default()
+    Parameter::find(name.as_bytes()).map_or_default(|parameter| parameter.value(gateway))
 }
 
 /// The parameters that CONFIG SET has changed, for [`restore_parameter`] at the next active frontend.
@@ -183,7 +183,7 @@ fn set(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Comm
         let before = limit.settings();
         let named = Vec::from_iter(changes.iter().map(|(parameter, value)| (parameter.name, value.as_str())));
         gateway.users.kept().store_parameters(&named).await?;
-        apply_kept_parameters(gateway);
+        apply_kept_parameters(&gateway);
         for (parameter, value) in changes.into_iter().filter(|(it, _)| !gateway.users.kept().decides(it.name))
         {
             parameter.apply(&gateway, value);

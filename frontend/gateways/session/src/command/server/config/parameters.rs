@@ -141,7 +141,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     fixed("cluster-enabled", |g| yes_no(g.is_cluster())),
     fixed("databases", |g| g.config.databases.to_string()),
     fixed("dbfilename", |_| save_history::FILE_NAME.to_owned()),
-    fixed("dir", |g| g.save_dir().map_or_else(String::new, |dir| dir.display().to_string())),
+    fixed("dir", |g| g.save_dir().map_or_default(|dir| dir.display().to_string())),
     remembered("dynamic-hz", "yes", YesNo),
     encoding_limit!("hash-max-listpack-entries", hash_entries, COUNT),
     encoding_limit!("hash-max-listpack-value", hash_value, Memory),
@@ -276,9 +276,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         COUNT,
         |g, value| g.hub().tracking().set_keys_max(parsed(value)),
     ),
-    fixed("unixsocket", |g| {
-        g.config.unix_socket.as_ref().map_or_else(String::new, |it| it.display().to_string())
-    }),
+    fixed("unixsocket", |g| g.config.unix_socket.as_ref().map_or_default(|it| it.display().to_string())),
     fixed("unixsocketperm", |g| format!("{:o}", g.config.unix_socket_mode)),
     encoding_limit!("zset-max-listpack-entries", sorted_set_entries, COUNT),
     encoding_limit!("zset-max-listpack-value", sorted_set_value, Memory),
