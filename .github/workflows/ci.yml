@@ -75,6 +75,17 @@ jobs:
       - name: Test with each PostgreSQL that is shipped, from the runner's conda
         run: .ci/postgres
 
+  # This needs RustSec's database, and can fail without any change here, so it is no part of .ci/run.
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - name: Check the dependencies for vulnerabilities, and for libraries that nobody maintains
+        run: .ci/tool cargo-deny=0.19 --workspace --locked check advisories
+
   oldest-rust:
     runs-on: ubuntu-24.04
     timeout-minutes: 45
@@ -135,7 +146,7 @@ jobs:
 
   linux-downloads:
     if: github.ref_type == 'tag'
-    needs: [check, postgres, oldest-rust, arm]
+    needs: [check, advisories, postgres, oldest-rust, arm]
     strategy:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
@@ -166,7 +177,7 @@ jobs:
 
   macos-downloads:
     if: github.ref_type == 'tag'
-    needs: [check, postgres, oldest-rust, arm]
+    needs: [check, advisories, postgres, oldest-rust, arm]
     runs-on: macos-15
     timeout-minutes: 120
     steps:
