@@ -146,6 +146,18 @@ async fn crashed_sites_of_format_13_continue_and_keep_their_protections() {
 
 #[tokio::test]
 #[ignore = "slow: starts a cluster of its own"]
+async fn a_crashed_cluster_of_format_17_opens_as_a_copy_of_its_original() {
+    let (_parts, mut client, _) = open("format_17", &[]).await;
+    assert_eq!(client.command("AUTH second").await, Reply::ok());
+    assert_eq!(client.command("GET kept").await, Reply::bulk("logged"));
+    assert_eq!(info(&mut client, "memory", "maxmemory").await, "2147483648");
+    // Data without a recorded home would count as the original, and could save.
+    let refusal = client.command("SAVE").await.to_string();
+    assert!(refusal.contains("replace-original"), "{refusal}");
+}
+
+#[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_crashed_cluster_of_format_16_opens_with_its_kept_settings() {
     let (_parts, mut client, _) = open("format_16", &[]).await;
     assert!(client.command("GET kept").await.expect_error().starts_with("NOAUTH"));
