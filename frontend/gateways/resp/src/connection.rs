@@ -8,8 +8,8 @@
 //!
 //! These things are bounded: the commands in flight (by the pipeline), the large values of all clients (by
 //! the dispatcher), the replies that wait to be sent ([`Output`]), and the commands of all clients that are
-//! incomplete or wait for room ([`Gateway::is_input_full`]). Where a bound is reached, the stage before it stops,
-//! and in the end TCP slows the client down. Only the last bound ends connections, because an incomplete
+//! incomplete or wait for room ([`tercet_admission::Input::is_full`]). Where a bound is reached, the stage before it
+//! stops, and in the end TCP slows the client down. Only the last bound ends connections, because an incomplete
 //! command frees its memory only once the rest of it has been read, so waiting would never help.
 //! [`crate::socket`] prevents the deadlock in which a client waits until it can send, while we wait for it to
 //! read.
@@ -147,7 +147,7 @@ pub struct Connection<S> {
     output_peak: usize,
     pusher: Pusher,
     /// The bytes of this connection's incomplete and waiting commands, as last reported to
-    /// [`Gateway::partial_bytes`].
+    /// [`tercet_admission::Input`].
     partial_bytes: usize,
     intake: Intake,
     /// Since when the connection has not read, because the frontend has no memory for more of its command.
