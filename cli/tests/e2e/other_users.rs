@@ -52,11 +52,11 @@ pub(crate) async fn assert_protected(
     mut own: Client,
     places: &[(Option<SocketAddr>, SocketAddr, Option<&Path>)],
 ) {
-    assert_eq!(own.command("SET k hidden").await, Reply::ok());
+    assert_eq!(own.command("SET k own-value").await, Reply::ok());
     for &(resp, rest, socket) in places {
         for answer in read(resp, rest, socket).await {
             let names_settings = answer.contains("password") && answer.contains("protected-mode");
-            assert!(names_settings && !answer.contains("hidden"), "{rest}: {answer}");
+            assert!(names_settings && !answer.contains("own-value"), "{rest}: {answer}");
         }
         for path in ["/healthz", "/readyz"] {
             let url = format!("http://{rest}{path}");
@@ -67,7 +67,7 @@ pub(crate) async fn assert_protected(
     assert_eq!(own.command("CONFIG SET requirepass secret").await, Reply::ok());
     for &(resp, rest, socket) in places {
         for answer in read(resp, rest, socket).await {
-            assert!(answer.contains("hidden"), "{rest}: {answer}");
+            assert!(answer.contains("own-value"), "{rest}: {answer}");
         }
     }
 }
