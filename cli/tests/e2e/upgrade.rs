@@ -151,9 +151,10 @@ async fn a_crashed_cluster_of_format_17_opens_as_a_copy_of_its_original() {
     assert_eq!(client.command("AUTH second").await, Reply::ok());
     assert_eq!(client.command("GET kept").await, Reply::bulk("logged"));
     assert_eq!(info(&mut client, "memory", "maxmemory").await, "2147483648");
-    // Data without a recorded home would count as the original, and could save.
-    let refusal = client.command("SAVE").await.to_string();
-    assert!(refusal.contains("replace-original"), "{refusal}");
+    // Data without a recorded home would count as the original, and keep its identity.
+    let Reply::Bulk(original) = client.command("GET identity").await else { panic!("the key is lost") };
+    let own = info(&mut client, "replication", "tercet_identity").await;
+    assert!(own.len() == original.len() && own.as_bytes() != original, "{own}");
 }
 
 #[tokio::test]
