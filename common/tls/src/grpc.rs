@@ -29,7 +29,7 @@ pub fn incoming(
     tls: Option<Tls>,
 ) -> impl futures_util::Stream<Item = io::Result<Stream>> {
     futures_util::stream::unfold(Listener::new(tcp.into(), tls).with_alpn(HTTP2), |mut listener| async {
-        Some((Ok(listener.accept().await.0), listener))
+        Some((Ok(listener.accept().await.stream), listener))
     })
 }
 

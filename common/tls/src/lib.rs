@@ -15,7 +15,7 @@ mod tls;
 mod verify;
 
 pub use files::{FileError, Files, Identity};
-pub use listener::{HANDSHAKE_RECORD, Listener, ProbeAnswer, canonical, handshake};
+pub use listener::{Accepted, HANDSHAKE_RECORD, Listener, ProbeAnswer, canonical, handshake};
 pub use names::{CertifiedNames, NameField};
 pub use provider::{install_provider, provider};
 pub use stream::{Stream, connect};

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use metrics::Counter;
 use tercet_os::net::{TcpListener, TcpStream};
+use tercet_os::owner;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -45,7 +46,16 @@ pub struct Listener {
     #[new(value = "Box::new(|_| true)")]
     admits: Box<dyn Fn(&TcpStream) -> bool + Send + Sync>,
     #[new(default)]
-    handshakes: JoinSet<Option<(Stream, SocketAddr)>>,
+    handshakes: JoinSet<Option<Accepted>>,
+}
+
+/// A connection that has completed its handshake.
+pub struct Accepted {
+    pub stream: Stream,
+    pub remote: SocketAddr,
+    /// Whether the peer is [another Unix user](owner::is_other_user). That is looked up before the handshake, since a
+    /// client may send its commands with the handshake's last message and leave, and then cannot be named any more.
+    pub is_other_user: bool,
 }
 
 /// The settings that depend on the protocol above TLS.
@@ -94,9 +104,9 @@ impl Listener {
         self
     }
 
-    /// Waits for the next connection that has completed its handshake, and returns it with its remote address. Failed
-    /// handshakes are logged and skipped. Cancel-safe.
-    pub async fn accept(&mut self) -> (Stream, SocketAddr) {
+    /// Waits for the next connection that has completed its handshake. Failed handshakes are logged and skipped.
+    /// Cancel-safe.
+    pub async fn accept(&mut self) -> Accepted {
         loop {
             let has_capacity = self.handshakes.len() < HANDSHAKES_MAX;
             let (tcp, remote) = tokio::select! {
@@ -113,8 +123,11 @@ impl Listener {
             let remote = canonical(remote);
             // Fails only if the peer is already gone, which the first read reports.
             let _ = tcp.set_nodelay(true);
-            let Some(tls) = self.tls.clone() else { return (Stream::Plain(tcp), remote) };
-            self.handshakes.spawn(self.protocol.clone().handshake(tcp, remote, tls));
+            let is_other_user = owner::is_other_user(&tcp);
+            let accepted = move |stream| Accepted { stream, remote, is_other_user };
+            let Some(tls) = self.tls.clone() else { return accepted(Stream::Plain(tcp)) };
+            let handshake = self.protocol.clone().handshake(tcp, remote, tls);
+            self.handshakes.spawn(async move { handshake.await.map(accepted) });
         }
     }
 }
@@ -145,7 +158,7 @@ async fn accept(tcp: &TcpListener, gate: Option<&mut watch::Receiver<bool>>) -> 
 /// is refused.
 pub async fn handshake(tcp: TcpStream, remote: SocketAddr, tls: Option<Tls>) -> Option<Stream> {
     let Some(tls) = tls else { return Some(Stream::Plain(tcp)) };
-    Some(Protocol::plain().handshake(tcp, remote, tls).await?.0)
+    Protocol::plain().handshake(tcp, remote, tls).await
 }
 
 impl Protocol {
@@ -163,12 +176,7 @@ impl Protocol {
         Some(probes(&line[..len])?.await)
     }
 
-    async fn handshake(
-        self,
-        mut tcp: TcpStream,
-        remote: SocketAddr,
-        tls: Tls,
-    ) -> Option<(Stream, SocketAddr)> {
+    async fn handshake(self, mut tcp: TcpStream, remote: SocketAddr, tls: Tls) -> Option<Stream> {
         let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
         let refuse = |reason: &str| {
             self.refused.increment(1);
@@ -182,7 +190,7 @@ impl Protocol {
         // A peer that stays silent is plain too: a TLS client speaks first.
         if first != [HANDSHAKE_RECORD] {
             if tls.mode != Mode::Require {
-                return Some((Stream::Plain(tcp), remote));
+                return Some(Stream::Plain(tcp));
             }
             let answer = timeout_at(deadline, self.answer_probe(&mut tcp)).await.ok().flatten();
             if answer.is_none() {
@@ -196,7 +204,7 @@ impl Protocol {
             Arc::make_mut(&mut config).alpn_protocols = vec![name.to_vec()];
         }
         match timeout_at(deadline, TlsAcceptor::from(config).accept(tcp).into_fallible()).await {
-            Ok(Ok(stream)) => return Some((Stream::Tls(Box::new(stream.into())), remote)),
+            Ok(Ok(stream)) => return Some(Stream::Tls(Box::new(stream.into()))),
             Ok(Err((error, tcp))) => {
                 refuse(&error.to_string());
                 close(tcp, b"").await;

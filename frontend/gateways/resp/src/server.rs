@@ -12,11 +12,10 @@ use tercet_config::Config;
 use tercet_coordinator::Coordinator;
 use tercet_monitoring::metrics;
 use tercet_os::net::TcpListener;
-use tercet_os::owner;
 use tercet_session::clients::{KEEPALIVE, Peer};
 use tercet_session::command::table::{CommandTable, TABLE};
 use tercet_session::gateway::Gateway;
-use tercet_tls::{Listener, Stream};
+use tercet_tls::{Accepted, Listener, Stream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -101,14 +100,13 @@ pub async fn accept(listener: Listener, config: &Config, mut serve: impl FnMut(S
     let mut listener = listener.refusing(TLS_REQUIRED, refused);
     let accepted = metrics::CLIENTS_ACCEPTED.counter(&["resp"]);
     loop {
-        let (stream, remote) = listener.accept().await;
+        let Accepted { stream, remote, is_other_user } = listener.accept().await;
         accepted.increment(1);
         match stream.tcp().set_keepalive(KEEPALIVE).and_then(|()| stream.tcp().local_addr()) {
             Ok(local) => {
                 let (remote, local) = (remote.to_string(), tercet_tls::canonical(local).to_string());
                 let (fd, certified_names) =
                     (stream.tcp().descriptor(), stream.certified_names(config.certificate_user));
-                let is_other_user = owner::is_other_user(stream.tcp());
                 let peer = Peer { remote, local, fd, certified_names, is_other_user, ..Peer::default() };
                 serve(stream, peer);
             }

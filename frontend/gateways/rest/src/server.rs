@@ -18,7 +18,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tercet_config::Config;
 use tercet_monitoring::metrics::{CLIENTS, CLIENTS_ACCEPTED, CLIENTS_REFUSED};
 use tercet_session::abandonment::{AcceptQueue, Pauses, StaleInput};
-use tercet_tls::{Listener, Stream};
+use tercet_tls::{Accepted, Listener, Stream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -95,10 +95,10 @@ async fn accept(
         Some(response.map(|response| probes::answer(response.status())).boxed())
     });
     loop {
-        let stream = tokio::select! {
+        let Accepted { stream, is_other_user, .. } = tokio::select! {
             biased;
             () = shutdown.cancelled() => break,
-            (stream, _) = listener.accept() => stream,
+            accepted = listener.accept() => accepted,
             () = &mut following => break,
         };
         accepted.increment(1);
@@ -112,7 +112,7 @@ async fn accept(
         let (server, stale) = (server.clone(), queue.accepted());
         let field = config.certificate_user;
         connections.spawn(async move {
-            server.connection(Certified(stream.certified_names(field)), stream, stale).await;
+            server.connection(Certified(stream.certified_names(field)), is_other_user, stream, stale).await;
             drop(slot);
         });
     }
@@ -137,10 +137,9 @@ struct Server {
 }
 
 impl Server {
-    async fn connection(&self, certified: Certified, stream: Stream, stale: StaleInput) {
+    async fn connection(&self, certified: Certified, is_other_user: bool, stream: Stream, stale: StaleInput) {
         let open = CLIENTS.share(&[PROTOCOL]);
         open.set(1);
-        let is_other_user = tercet_os::owner::is_other_user(stream.tcp());
         let stream = SharedStream::new(stream);
         let mut watch = Watch::new(&stream, stale, &self.pauses);
         let io = TokioIo::new(ClientSocket::new(stream.clone(), self.sockets.clone()));

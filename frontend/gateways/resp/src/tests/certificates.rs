@@ -6,7 +6,7 @@ use tercet_config::{CertifiedNames, NameField, Secret};
 use tercet_coordinator::OpError;
 use tercet_session::clients::Peer;
 use tercet_tls::authority::Authority;
-use tercet_tls::{Files, Identity, Listener, Tls, connect};
+use tercet_tls::{Accepted, Files, Identity, Listener, Tls, connect};
 
 use super::support::TestServer;
 use crate::testing::{TestClient, frame};
@@ -151,7 +151,8 @@ async fn names_come_whole_from_the_chosen_field_of_a_verified_certificate() {
         let tcp = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = tcp.local_addr().unwrap().to_string();
         let mut listener = Listener::new(tcp.into(), Some(server));
-        let (_client, (stream, _)) = tokio::join!(connect(&address, Some(&client)), listener.accept());
+        let (_client, Accepted { stream, .. }) =
+            tokio::join!(connect(&address, Some(&client)), listener.accept());
         assert!(stream.certified_names(NameField::Off).is_empty());
         [NameField::Off, NameField::CommonName, NameField::Uri].map(|field| {
             // A standby whose setting names the other field must pass this one on too.
