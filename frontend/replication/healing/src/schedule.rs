@@ -579,6 +579,13 @@ impl Schedule {
         }
     }
 
+    /// Whether a task is a routine comparison that could find nothing new: its partition has one replica, and has been
+    /// read since that started. Reading it again would draw every row from a database that may charge for its traffic.
+    pub fn is_needless(&self, task: &Task) -> bool {
+        let place = task.work.partition().map(|partition| &self.places[partition.index()]);
+        task.kind == Kind::Routine && place.is_some_and(|it| it.workers.len() == 1 && it.compared.is_some())
+    }
+
     /// When the partition was last compared in full by this frontend.
     pub fn compared(&self, partition: PartitionId) -> Option<Duration> {
         self.places[partition.index()].compared

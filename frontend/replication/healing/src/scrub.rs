@@ -120,6 +120,8 @@ impl<O: Owner> Run<'_, O> {
     async fn stretch(&mut self, mut parts: Vec<Part>) -> Result<(), HealError> {
         verify(self.owner, self.group.scope(), &mut parts).await?;
         self.done.compared.rows += parts.iter().map(|part| part.entries.len() as u64).max().unwrap_or(0);
+        let tombstones = |part: &Part| part.entries.iter().filter(|entry| entry.tombstone).count() as u64;
+        self.done.compared.tombstones += parts.iter().map(tombstones).max().unwrap_or(0);
         for hashes in needing_work(&parts).chunks(HASHES_MAX) {
             self.keys(hashes.to_vec()).await?;
         }

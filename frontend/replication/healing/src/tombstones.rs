@@ -50,6 +50,8 @@ struct Waiting {
     nameless: usize,
     /// The tombstones that the last collection has put back. They get no third attempt.
     put_back: Vec<KeyHash>,
+    /// Whether a tombstone was forgotten after its second attempt, and the partition has not been searched since.
+    has_strays: bool,
     /// Whether [`Tombstones::due`] has returned the partition, and its collection has not begun.
     is_due: bool,
 }
@@ -87,6 +89,13 @@ impl Tombstones {
         if tombstones > self.partitions[partition.index()].names.len() as u64 {
             self.add_nameless(partition);
         }
+    }
+
+    /// Stands in for [a count](Self::counted) where the partition is not read. Returns whether it needs a collection.
+    pub fn review(&mut self, partition: PartitionId) -> bool {
+        let waiting = &mut self.partitions[partition.index()];
+        waiting.nameless += usize::from(waiting.has_strays);
+        waiting.len() > 0
     }
 
     /// The partitions whose collection has become due. Each call also returns the fullest other one, unless that is
@@ -135,6 +144,7 @@ impl Tombstones {
         let names = std::mem::take(&mut waiting.names);
         self.names -= names.len();
         waiting.is_due = false;
+        waiting.has_strays &= waiting.nameless == 0;
         match std::mem::take(&mut waiting.nameless) {
             0 => Selection::Named(names.into_iter().collect()),
             _ => Selection::All,
@@ -144,7 +154,9 @@ impl Tombstones {
     /// Takes back the tombstones that a collection could not delete, for one more attempt. `left` must be sorted.
     /// Most of them had yet to reach the third replica.
     pub fn put_back(&mut self, partition: PartitionId, mut left: Vec<KeyHash>) {
-        left.retain(|hash| self.partitions[partition.index()].put_back.binary_search(hash).is_err());
+        let (waiting, count) = (&mut self.partitions[partition.index()], left.len());
+        left.retain(|hash| waiting.put_back.binary_search(hash).is_err());
+        waiting.has_strays |= left.len() < count;
         left.iter().for_each(|&hash| self.add(RowId { partition, hash }));
         self.partitions[partition.index()].put_back = left;
     }
@@ -227,6 +239,20 @@ mod tests {
         tombstones.add(row);
         assert_eq!((tombstones.take(row.partition), tombstones.names), (Selection::All, NAMES_MAX));
         assert_eq!(tombstones.take(row.partition), Selection::Named(Vec::new()));
+    }
+
+    #[test]
+    fn a_review_finds_a_single_tombstone_and_one_that_was_given_up() {
+        let (mut tombstones, row) = (Tombstones::new(Partitions::ALL), row_id(7, 0));
+        tombstones.add(row);
+        for _ in 0..2 {
+            assert!(tombstones.review(row.partition));
+            assert_eq!(named(&mut tombstones, row.partition), [row.hash]);
+            tombstones.put_back(row.partition, vec![row.hash]);
+        }
+        assert!(tombstones.review(row.partition));
+        assert_eq!(tombstones.take(row.partition), Selection::All);
+        assert!(!tombstones.review(row.partition));
     }
 
     #[test]

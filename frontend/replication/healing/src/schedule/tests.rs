@@ -455,6 +455,27 @@ fn a_restarted_workers_partitions_come_first_in_the_routine_comparison() {
     assert_eq!(next[1], (0, at(1_010)));
 }
 
+#[test]
+fn a_partition_with_one_replica_is_read_once_after_each_start() {
+    for (workers, expected) in [(vec![0], [false, true, false]), (vec![0, 1], [false; 3])] {
+        let mut schedule = Schedule::new(TUNING, 0);
+        schedule.place(p(0), workers, &[]);
+        let are_needless = [(0, false), (20_000, false), (40_000, true)].map(|(millis, has_started)| {
+            if has_started {
+                schedule.started(0);
+            }
+            let task = schedule.next(at(millis), |_| true).unwrap();
+            let is_needless = schedule.is_needless(&task);
+            schedule.ended(task, Ended::Done, at(millis));
+            is_needless
+        });
+        assert_eq!(are_needless, expected);
+        schedule.touched(p(0), at(0));
+        let touched = schedule.next(at(40_000), |_| true).unwrap();
+        assert!(!schedule.is_needless(&touched));
+    }
+}
+
 /// The tombstones of earlier frontends are collected only after a comparison, so no partition may be left out.
 #[test]
 fn the_routine_comparison_comes_to_every_partition_although_workers_keep_restarting() {

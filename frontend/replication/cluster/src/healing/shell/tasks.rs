@@ -88,6 +88,8 @@ enum Found {
     /// The task was a copy, made in this joint epoch.
     Copy(Epoch),
     Compare(Compared),
+    /// The task was a comparison that [is needless](Schedule::is_needless), and has read nothing.
+    Skipped,
     Collect(Collected),
     Scrub(Scrubbed),
     /// The task was this delta sync, with this result.
@@ -291,9 +293,21 @@ impl Tasks {
         partitions.into_iter().for_each(|partition| self.schedule.order_scrub(partition));
     }
 
+    /// Schedules the collection of the tombstones that a reading of the whole partition has counted.
+    fn collect_counted(&mut self, partition: PartitionId, tombstones: u64) {
+        if tombstones > 0 {
+            self.shard.healing.deletions.with_tombstones(|it| it.counted(partition, tombstones));
+            self.schedule.collect(partition, self.now());
+        }
+    }
+
     fn scrub_ended(&mut self, partition: PartitionId, scrubbed: Scrubbed, error: Option<&HealError>) {
         let Scrubbed { compared, found, left } = scrubbed;
         self.instruments.repaired(&compared);
+        // Otherwise a routine comparison finds them soon enough.
+        if self.workers.len() == 1 {
+            self.collect_counted(partition, compared.tombstones);
+        }
         if error.is_none() {
             self.schedule.scrubbed(partition, left > 0, self.now());
         }
@@ -352,6 +366,9 @@ impl Tasks {
                 (TaskPeers::new(&self.shard, Some(job_of(task.kind))), self.instruments.clone());
             let run = match task.work {
                 Work::Copy { partition, joining } => run_copy(peers, instruments, partition, joining).boxed(),
+                Work::Compare { .. } if self.schedule.is_needless(&task) => {
+                    std::future::ready((Ok(()), Found::Skipped)).boxed()
+                }
                 Work::Compare { partition } => run_compare(peers, instruments, partition).boxed(),
                 Work::Collect { partition } => {
                     let selection = self.shard.healing.deletions.with_tombstones(|it| it.take(partition));
@@ -432,14 +449,15 @@ impl Tasks {
                     let is_waiting = || self.schedule.pending(partition).any(|kind| kind == Kind::Touched);
                     self.shard.healing.suspects.compared(partition, is_waiting);
                 }
-                if compared.tombstones > 0 {
-                    let deletions = &self.shard.healing.deletions;
-                    deletions.with_tombstones(|it| it.counted(partition, compared.tombstones));
-                    self.schedule.collect(partition, now);
-                }
+                self.collect_counted(partition, compared.tombstones);
                 if !compared.unsettled.is_empty() {
                     self.schedule.unsettled(partition, now);
                 }
+            }
+            (Found::Skipped, Work::Compare { partition })
+                if self.shard.healing.deletions.with_tombstones(|it| it.review(partition)) =>
+            {
+                self.schedule.collect(partition, now);
             }
             (Found::Collect(found), Work::Collect { partition }) if how == Ended::Done => {
                 self.shard.healing.deletions.with_tombstones(|it| it.put_back(partition, found.left));
