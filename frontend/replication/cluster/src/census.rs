@@ -80,7 +80,8 @@ impl Census {
         }
     }
 
-    fn writes(&self) -> u64 {
+    /// The number of writes, flushes and expiries in this tenure.
+    pub(super) fn writes(&self) -> u64 {
         self.writes.load(Ordering::Relaxed)
     }
 

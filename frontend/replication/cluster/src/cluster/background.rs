@@ -49,7 +49,7 @@ pub fn run<'a>(
         tokio::join!(
             changes::run(cluster, healed, ring, membership, tasks, stopped),
             cluster.repairs.run(workers, cores, context.hub.scheduler(), coordinator),
-            pages.run_sweeps(scans),
+            pages.run_sweeps(scans, &cluster.census),
             cluster.damaged.watch(context, pages.pager(), coordinator),
             later,
             cluster.run_upkeep(),
