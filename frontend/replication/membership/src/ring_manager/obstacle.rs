@@ -13,9 +13,8 @@ use crate::witnesses::Soundness;
 
 pub(super) const WAY_OUT: &str = "`tercet recover` is the way out";
 /// Advice that is appended to a message about lost data. A worker that has only set its records aside looks like one
-/// that has lost them, so the operator has to check its log.
-const TAKE_BACK: &str =
-    "; but if their logs say `kept in tercet.set_aside`, try `SELECT tercet.take_back_records()` first";
+/// that has lost them, so the operator has to check its log. Only the worker knows the name of its schema.
+const TAKE_BACK: &str = "; but if their logs say that records are kept in `set_aside`, first try `take_back_records()` of that schema";
 
 /// Whether a member's data can count towards a quorum.
 #[derive(Clone, Copy, PartialEq, Eq)]
