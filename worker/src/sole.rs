@@ -116,6 +116,15 @@ impl fmt::Display for Waiting {
     }
 }
 
+/// The facts on which a process would decide whether it serves or stands by.
+pub struct Preview {
+    /// Describes the holder of the lock for the end of a sentence, if there is one.
+    pub holder: Option<String>,
+    /// As [`Sole::last_note`].
+    pub note: Option<String>,
+    pub login: Login,
+}
+
 /// A process's relation to its one database, through all its lives.
 pub struct Sole {
     store: Arc<dyn SoleStore>,
@@ -237,6 +246,18 @@ impl Sole {
             }
             sleep(RETRY_AFTER).await;
         }
+    }
+
+    /// Makes the checks of [`Self::wait_for_lock`] once, without trying the lock. In a new process, that writes nothing.
+    pub async fn preview(mut self) -> Result<Preview, RunError> {
+        let store = self.store.clone();
+        let applicant = store.applicant().await?;
+        self.look(&*applicant).await.map_err(|setback| match setback {
+            Setback::Store(error) => error.into(),
+            Setback::Fatal(error) => error,
+        })?;
+        let (holder, note) = (applicant.holder().await?, applicant.last_note().await?);
+        Ok(Preview { holder, note, login: applicant.login() })
     }
 
     /// Polls the lock on one connection, and hands that to the store once it has the lock.

@@ -6,6 +6,7 @@
 
 mod beacon;
 mod earlier;
+mod forecast;
 mod holder;
 mod note;
 mod pipe;
@@ -35,6 +36,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::beacon::Beacon;
 pub use self::earlier::EarlierLife;
+pub use self::forecast::{Forecast, Start};
 use self::holder::{Follower, View};
 pub use self::note::Refusal;
 use self::note::{Environment, HolderSettings, Note};

@@ -37,6 +37,7 @@ pub use postgres::candidate::{Schema, Used};
 pub use postgres::conninfo::WITHOUT_ENVIRONMENT;
 pub use postgres::error::Cause;
 pub use postgres::examine::{Examined, examine, rebuild_records};
+pub use postgres::inspect::guest::{ConnectionLimit, Fullness, GuestInspection, inspect_as_guest};
 pub use postgres::inspect::{Inspection, inspect};
 pub use postgres::schema::Flaw;
 pub(crate) use postgres::schema::MEND;

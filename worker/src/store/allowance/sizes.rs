@@ -43,7 +43,7 @@ impl Files {
         self.areas.iter().sum()
     }
 
-    pub(super) fn total(&self) -> u64 {
+    pub(in crate::store) fn total(&self) -> u64 {
         self.in_areas() + self.indexes + self.rest
     }
 }

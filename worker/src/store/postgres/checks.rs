@@ -200,7 +200,7 @@ pub(super) async fn server(client: &Client, timeout: Duration) -> Result<(), Sto
     found.get::<_, Option<&str>>(0).map_or(Ok(()), refuse)
 }
 
-async fn schema(client: &Client, owner: &DataOwner, timeout: Duration) -> Result<(), StoreError> {
+pub(super) async fn schema(client: &Client, owner: &DataOwner, timeout: Duration) -> Result<(), StoreError> {
     const STATE: &str = "SELECT to_regnamespace('tercet') IS NOT NULL OR has_database_privilege(current_database(), 'CREATE'), \
          to_regclass('tercet.identity') IS NOT NULL, to_regproc('tercet.checksum_of') IS NOT NULL";
     const VERSION: &str = "SELECT coalesce(max(version), 0), count(*)::integer FROM tercet.schema_history";

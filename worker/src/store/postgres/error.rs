@@ -55,7 +55,7 @@ pub(super) fn login_error(error: &Error) -> StoreError {
 
 impl StoreError {
     /// Whether this is a [refused login](refused_login), be it one that counts as an outage.
-    pub(crate) fn is_refused_login(&self) -> bool {
+    pub fn is_refused_login(&self) -> bool {
         matches!(self, Self::Refused(text) | Self::Unreachable(Cause { text, .. }) if text.starts_with(LOGIN_REFUSED))
     }
 

@@ -1,6 +1,8 @@
 //! A look at a worker's PostgreSQL for `tercet doctor`. It takes no lock and changes nothing, so
 //! the worker may be running.
 
+pub(in crate::store) mod guest;
+
 use std::collections::BTreeMap;
 
 use tercet_common::UnixMillis;
@@ -34,10 +36,6 @@ pub struct Inspection {
 pub async fn inspect(config: &Config) -> Result<Inspection, StoreError> {
     const SETTINGS: &str = "SELECT name, coalesce(setting, '') FROM pg_catalog.pg_settings";
     const CLOCK: &str = "SELECT (extract(epoch FROM pg_catalog.clock_timestamp()) * 1000)::bigint";
-    const LIMITS: &str = "SELECT * FROM ( \
-           SELECT format('ROLE %I', rolname), rolconnlimit AS max FROM pg_roles WHERE rolname = session_user UNION ALL \
-           SELECT format('DATABASE %I', datname), datconnlimit FROM pg_database WHERE datname = current_database() \
-         ) AS limits WHERE max >= 0 AND current_setting('is_superuser') = 'off'";
     const FAILURES: &str = "SELECT coalesce(sum(checksum_failures), 0)::bigint FROM pg_catalog.pg_stat_database \
          WHERE checksum_last_failure > now() - interval '1 day'";
     let target = Target::new(config)?;
@@ -45,7 +43,7 @@ pub async fn inspect(config: &Config) -> Result<Inspection, StoreError> {
     let (client, _driver) = connect_within(&target, drop).await?;
     checks::own_backend(&client, &target).await?;
     within(timeout, set_up(&client, Role::Control, &target)).await?;
-    let limits = within(timeout, client.query(LIMITS, &[])).await?;
+    let limits = guest::connection_limits(&client, timeout).await?;
     let settings = within(timeout, client.query(SETTINGS, &[])).await?;
     let asked = UnixMillis::now().0;
     let clock: i64 = within(timeout, client.query_one(CLOCK, &[])).await?.get(0);
@@ -58,7 +56,7 @@ pub async fn inspect(config: &Config) -> Result<Inspection, StoreError> {
         checksum_failures: within(timeout, client.query_one(FAILURES, &[])).await?.get(0),
         settings_place: Service::of(&client, timeout).await?.map(|service| service.settings_place),
         connections_max: target.connections_max(),
-        connection_limits: limits.iter().map(|row| (row.get(0), row.get::<_, i32>(1) as usize)).collect(),
+        connection_limits: limits.into_iter().filter_map(|limit| Some((limit.object?, limit.max))).collect(),
         settings: settings.iter().map(|row| (row.get(0), row.get(1))).collect(),
         disk: disk::data_directory(&client, &target, timeout).await?.and_then(|data| disk::space(&data)),
     })

@@ -1,10 +1,12 @@
 //! Measures a schema for its [allowance](super::super::allowance): the files, the keys, and the space that the live rows
 //! take.
 
+use std::time::Duration;
+
 use tokio_postgres::{Client, Row};
 
 use super::super::StoreError;
-use super::super::allowance::{Area, Counted, Files, Survey};
+use super::super::allowance::{Area, Counted, Files, Sizes, Survey};
 use super::columns::size_at;
 use super::connect::within;
 use super::read::query;
@@ -62,16 +64,29 @@ fn numbers<const N: usize>(row: Option<&Row>) -> Result<[u64; N], StoreError> {
     Ok(numbers)
 }
 
-/// Measures the schema's files. The redo log's rows count twice, since they will reach the table even after all writes
-/// have stopped.
-pub(super) async fn files(session: &Session) -> Result<Files, StoreError> {
-    let sql = format!(
+/// Returns the query for the size of each [`Area`], of the indexes, and of the other files.
+fn file_sizes() -> String {
+    format!(
         "SELECT {}, pg_indexes_size('tercet.entry'), coalesce(sum(pg_total_relation_size(name)), 0)::bigint \
          FROM unnest('{{tercet.tail, tercet.redo, tercet.journal, tercet.partition, tercet.key_count, \
            tercet.key_count_change, tercet.identity, tercet.proof, tercet.witness, tercet.conflict}}'::regclass[]) AS name",
         Area::ALL.map(file_bytes).join(", ")
-    );
-    let [rows, values, pieces, indexes, rest] = numbers(query(session, &sql, &[]).await?.first())?;
+    )
+}
+
+/// Measures a schema without a session. The keys that are only in the redo log are not counted.
+pub(super) async fn from_outside(client: &Client, timeout: Duration) -> Result<Sizes, StoreError> {
+    let ask = async |sql: String| within(timeout, client.query_opt(&sql, &[])).await;
+    let [rows, values, pieces, indexes, rest] = numbers(ask(file_sizes()).await?.as_ref())?;
+    let [keys, bytes] = numbers(ask(count::totals()).await?.as_ref())?;
+    let files = Files { areas: [rows, values, pieces], indexes, rest };
+    Ok(Sizes { files, counted: Counted { keys, bytes }, written: 0 })
+}
+
+/// Measures the schema's files. The redo log's rows count twice, since they will reach the table even after all writes
+/// have stopped.
+pub(super) async fn files(session: &Session) -> Result<Files, StoreError> {
+    let [rows, values, pieces, indexes, rest] = numbers(query(session, &file_sizes(), &[]).await?.first())?;
     let logged = session.redo.memtable().log_bytes() as u64;
     Ok(Files { areas: [rows, values, pieces], indexes, rest: rest + logged })
 }
