@@ -69,6 +69,7 @@ Examples:
   cargo run --release -p tercet-bench -- --only load,even,ycsb-a,counters,queues,sessions --setups defaults,redis-trio
   cargo run --release -p tercet-bench -- --only even,ycsb-a,counters,queues,sessions --setups serve,kvrocks --sync-ms 1
   cargo run --release -p tercet-bench -- --only jobs,neighbour --setups serve,postgres --sync-ms 1
+  cargo run --release -p tercet-bench -- --only cost --seconds 1200 --keys 100000
   cargo run --release -p tercet-bench -- --only many --sizes small --skip restore
   cargo run --release -p tercet-bench -- --only many --sizes small --setups archive --workloads backup,bulk,flush,replacement
   cargo run --release -p tercet-bench -- --only soak --seconds 5400 --keys 100000 --timeline soak.csv
@@ -121,7 +122,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "PERCENT", default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..))]
     scale: u16,
     /// Commands per second in the rows paced [default: 2000], many and soak [default: 1000], and
-    /// followers [default: half of the peak]
+    /// followers [default: half of the peak]; jobs and sessions per second in cost [default: 1000 a minute]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) rate: Option<u32>,
     /// The workers in the row soak. With more than three, a killed worker's keys are copied to the others

@@ -18,14 +18,26 @@ const SCRIPT: &str = include_str!("bullmq.mjs");
 const LIBRARIES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../clients");
 const START_DEADLINE: Duration = Duration::from_mins(1);
 
-/// Runs jobs on the Redis or PostgreSQL at `url` for the time `lasting`, and adds `batch` of them at a time.
+/// How jobs are added.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Adding {
+    /// This many in each call, as fast as the workers take them.
+    Batches(u8),
+    /// One by one, at this steady rate.
+    PerSecond(f64),
+}
+
+/// Runs jobs on the Redis or PostgreSQL at `url` for the time `lasting`.
 /// BullMQ must be installed. If Node.js ends early, that counts as a failed
 /// operation, and the intervals up to then are returned.
-pub(crate) async fn record(url: &str, batch: u8, lasting: Duration) -> anyhow::Result<Series> {
+pub(crate) async fn record(url: &str, adding: Adding, lasting: Duration) -> anyhow::Result<Series> {
     let mut node = command(NODE);
-    node.args(["--input-type=module", "--eval", SCRIPT])
-        .env("STORE_URL", url)
-        .env("BATCH", batch.to_string());
+    node.args(["--input-type=module", "--eval", SCRIPT]).env("STORE_URL", url);
+    let (batch, rate) = match adding {
+        Adding::Batches(batch) => (batch, 0.0),
+        Adding::PerSecond(rate) => (1, rate),
+    };
+    node.env("BATCH", batch.to_string()).env("RATE", rate.to_string());
     let mut node = node.current_dir(LIBRARIES).stdout(Stdio::piped()).spawn().context("starting Node.js")?;
     let mut lines = BufReader::new(node.stdout.take().context("Node.js has no output")?).lines();
     let first = timeout(START_DEADLINE, lines.next_line()).await.context("BullMQ did not connect")??;

@@ -10,9 +10,10 @@ use super::applications::install_node_libraries;
 use super::{Bench, CLIENTS, Report, Timeline};
 use crate::disk;
 use crate::figure::{Figure, Target};
+use crate::load::bullmq::{self, Adding};
 use crate::load::open::{self, Offer};
 use crate::load::work::{Command, Popularity, Work};
-use crate::load::{self, FILL_DEADLINE, Load, bullmq};
+use crate::load::{self, FILL_DEADLINE, Load};
 use crate::sample::{Series, Span};
 use crate::systems::usage::Pids;
 use crate::systems::{Kind, System};
@@ -212,7 +213,9 @@ impl Bench<'_> {
                 open::measure(at, work(), Offer { rate: self.settings.rate.unwrap_or(PACED_RATE), span })
                     .await?
             }
-            Lasting::BullMq { batch } => bullmq::record(&system.url(), batch, lasting).await?,
+            Lasting::BullMq { batch } => {
+                bullmq::record(&system.url(), Adding::Batches(batch), lasting).await?
+            }
             _ => Load::start(at, work())?.record(lasting).await?,
         };
         let (after, ended) = (pids.cpu(), Instant::now());

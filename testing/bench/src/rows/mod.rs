@@ -1,6 +1,7 @@
 //! The table of all benchmark rows.
 
 mod applications;
+mod cost;
 mod counts;
 mod faults;
 mod followers;
@@ -59,6 +60,8 @@ pub(crate) enum Does {
     Soak,
     /// The rate of pgbench on the PostgreSQL of a busy `tercet serve`, to that beside an idle one.
     Neighbour,
+    /// The write-ahead log, the transaction ids and the traffic that `tercet serve` costs its PostgreSQL.
+    Cost,
     /// Indexes and their queries.
     Search(Search),
     /// Two frontends.
@@ -89,6 +92,7 @@ pub(crate) const ROWS: &[Row] = &[
     lasting("bullmq", "BullMQ's jobs, which are removed on completion", Lasting::BullMq { batch: 100 }, None),
     lasting("jobs", "the same, but each job is added by itself", Lasting::BullMq { batch: 1 }, None),
     Row { name: "neighbour", says: "pgbench on the PostgreSQL of a busy tercet serve, to an idle one", does: Does::Neighbour },
+    Row { name: "cost", says: "the log, transaction ids and traffic of tercet serve: idle, standby, jobs and sessions", does: Does::Cost },
     Row { name: "soak", says: "a steady mixed load and faults, in the production setup", does: Does::Soak },
     Row { name: "applications", says: "common workloads, 32 clients", does: Does::Applications(&[Kind::Tercet4, Kind::Redis, Kind::RedisTrio], [AtLeast(0.3), AtLeast(0.5)]) },
     Row { name: "archive", says: "the same with an archive, to without", does: Does::Applications(&[Kind::Archiving, Kind::Tercet4], [AtLeast(0.85); 2]) },
@@ -157,6 +161,7 @@ impl Row {
             Does::Listings(_) => (20, 0),
             Does::Counts(_) => (2 * counts::COUNTS.len(), 2 * counts::COUNTS.len() * settings.rounds),
             Does::Soak => (15, 1),
+            Does::Cost => (12, settings.rounds),
             Does::Neighbour => (5, (1 + neighbour::RATES.len()) * settings.rounds),
             Does::Search(row) => (1, row.measurements() * settings.rounds),
         };
@@ -347,6 +352,7 @@ impl Bench<'_> {
                 | Does::Counts(_)
                 | Does::Soak
                 | Does::Neighbour
+                | Does::Cost
         );
         let progress = is_long.then(|| self.progress.clone());
         let mut report = Report { row: row.name, says: row.says, progress, ..Report::default() };
@@ -360,6 +366,7 @@ impl Bench<'_> {
             Does::Counts(target) => Box::pin(self.counts(*target, &mut report)).await,
             Does::Soak => Box::pin(self.soak(&mut report)).await,
             Does::Neighbour => Box::pin(self.neighbour(&mut report)).await,
+            Does::Cost => Box::pin(self.cost(&mut report)).await,
             Does::Standby(row) => self.standby(*row, &mut report).await,
             Does::Search(row) => Box::pin(self.search(*row, &mut report)).await,
         };

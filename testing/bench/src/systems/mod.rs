@@ -9,6 +9,7 @@ pub(crate) mod command;
 mod delay;
 mod durable;
 pub(crate) mod footprint;
+pub(crate) mod host;
 pub(crate) mod metrics;
 mod pgbench;
 pub(crate) mod postgres;

@@ -45,11 +45,22 @@ impl Single {
     }
 
     pub(crate) async fn serve(place: &Installation) -> anyhow::Result<Self> {
-        let (postgres, at) = (Postgres::ordinary(place).await?, free_port()?);
-        let mut serve = command(place.tercet.path());
+        let postgres = Postgres::ordinary(place).await?;
+        let url = postgres.create_database().await?;
+        Self::serve_at(place, &url, Some(postgres)).await
+    }
+
+    /// Starts `tercet serve` on the database at `url`. It takes over `postgres`, which ends with it.
+    pub(super) async fn serve_at(
+        place: &Installation,
+        url: &str,
+        postgres: Option<Postgres>,
+    ) -> anyhow::Result<Self> {
+        let (mut serve, at) = (command(place.tercet.path()), free_port()?);
         serve.args(["serve", "--rest=127.0.0.1:0", &format!("--resp={at}")]);
-        serve.env("DATABASE_URL", postgres.create_database().await?);
-        Self::launch(serve, at, tempfile::tempdir_in(&place.dir)?, Some(postgres)).await
+        serve.env("DATABASE_URL", url);
+        serve.args(place.has_long_deadlines.then_some("--slow-timeout=30s"));
+        Self::launch(serve, at, tempfile::tempdir_in(&place.dir)?, postgres).await
     }
 
     /// Returns `None` if Kvrocks is not installed.
