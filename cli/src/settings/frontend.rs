@@ -31,6 +31,7 @@ pub(crate) fn read(
     reader.require("workers");
     reader.set("workers", &mut c);
     reader.set("listen", &mut c);
+    reader.set("advertise", &mut c);
     c.cluster_secret = reader.cluster_secret();
     reader.require_cluster_secret(c.grpc_listen, c.cluster_secret.is_some());
     check_sentinel(&mut reader, &c, c.sentinel_listen.is_some());
@@ -46,7 +47,7 @@ pub(super) fn read_common(r: &mut Reader<'_>) -> (Config, Process) {
     for setting in Config::SETTINGS {
         match setting.key {
             "password" => c.password = r.password(),
-            "workers" | "listen" | "cluster-secret" => {}
+            "workers" | "listen" | "advertise" | "cluster-secret" => {}
             "tls-cert" => c.tls = tls::for_clients(r),
             "cluster-tls-cert" => c.cluster_tls = tls::for_cluster(r),
             // This one is read below, because its default depends on the settings of the process.
@@ -277,6 +278,12 @@ mod tests {
             assert!(parse(&[("unixsocket", path), ("unixsocketperm", mode)]).is_err(), "{path} {mode}");
         }
         assert!(parse(&[("unixsocketperm", "700")]).unwrap_err().contains("set `unixsocket` too"));
+    }
+
+    #[test]
+    fn an_advertised_host_has_the_port_of_listen() {
+        let config = parse(&[("workers", "a,b,c"), ("listen", "127.0.0.1:7400"), ("advertise", "f1")]);
+        assert_eq!(config.unwrap().advertise.unwrap(), "f1:7400");
     }
 
     #[test]

@@ -26,6 +26,7 @@ pub(crate) fn read(
         reader.set(key, &mut c);
     }
     reader.set("listen", &mut c);
+    reader.set("advertise", &mut c);
     c.cluster_secret = reader.cluster_secret();
     let mut process = Process::read(&mut reader);
     check_addresses(&mut reader, &c);
@@ -39,7 +40,7 @@ pub(super) fn read_common(r: &mut Reader<'_>) -> Config {
     let mut c = Config::default();
     for setting in Config::SETTINGS {
         match setting.key {
-            "id" | "postgres" | "listen" | "cluster-secret" => {}
+            "id" | "postgres" | "listen" | "advertise" | "cluster-secret" => {}
             key @ "postgres-password" => {
                 if let Some((password, file)) = r.secret_with_file(key) {
                     (c.postgres_password, c.postgres_password_file) = (Some(password), file);
@@ -141,6 +142,12 @@ mod tests {
         let largest = parse(&LEAST).unwrap().value_bytes_max;
         let is_allowed = |bytes: usize| tercet_settings::parse::value_bytes(&bytes.to_string()).is_ok();
         assert!(is_allowed(largest) && !is_allowed(largest + 1));
+    }
+
+    #[test]
+    fn an_advertised_host_has_the_port_of_listen() {
+        let config = parse(&[LEAST[0], LEAST[1], ("listen", "127.0.0.1:7400"), ("advertise", "w1")]);
+        assert_eq!(config.unwrap().advertise.unwrap(), "w1:7400");
     }
 
     #[test]
