@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::logging;
 use crate::memory::Pages;
-use crate::settings::process::Process;
+use crate::settings::process::{Process, RoleSettings};
 use crate::settings::secrets::personal_cluster_secret;
 use crate::settings::sizing::{self, Plan};
 use crate::settings::{Flags, ProcessEnvironment, Role, frontend::FrontendRole, worker::WorkerRole};
@@ -24,15 +24,34 @@ pub(crate) type WorkerArgs = RoleArgs<WorkerRole>;
 pub(crate) struct RoleArgs<R: Role> {
     #[command(flatten)]
     pub(crate) flags: Flags<R>,
+    #[command(flatten)]
+    launch: Launch,
+}
+
+// The options with which `tercet up` starts its parts. A doc comment here would become the commands' help.
+#[derive(clap::Args, Debug)]
+pub(crate) struct Launch {
     /// Exit when standard input closes (used by `tercet up`)
     #[arg(long, hide = true)]
-    exit_with_parent: bool,
+    pub(crate) exit_with_parent: bool,
     /// The form of the commands in advice (used by `tercet up`)
     #[arg(long, hide = true)]
     command_template: Option<String>,
     /// `snapshot-dir` lies in the data directory (used by `tercet up`)
     #[arg(long, hide = true)]
     private_snapshot_dir: bool,
+}
+
+impl Launch {
+    /// Adds the facts about this program and its start to a frontend's settings.
+    pub(crate) fn describe_to(self, config: tercet_config::Config) -> tercet_config::Config {
+        tercet_config::Config {
+            version: VERSION,
+            command_template: self.command_template,
+            is_snapshot_dir_private: self.private_snapshot_dir,
+            ..config
+        }
+    }
 }
 
 /// The release and, if the build knew it, the commit.
@@ -43,15 +62,12 @@ pub(crate) const VERSION: &str = env!("TERCET_VERSION");
 const OPEN_FILES_MAX: u64 = 1 << 20;
 
 /// Runs a frontend until SIGTERM, SIGINT, or with `exit_with_parent` until standard input ends.
-pub(crate) fn frontend(
-    RoleArgs { flags, exit_with_parent, command_template, private_snapshot_dir }: FrontendArgs,
-) -> anyhow::Result<()> {
-    let (mut config, process) = crate::settings::frontend::read(flags, &ProcessEnvironment)?;
+pub(crate) fn frontend(RoleArgs { flags, launch }: FrontendArgs) -> anyhow::Result<()> {
+    let RoleSettings { config, process, plan } = crate::settings::frontend::read(flags, &ProcessEnvironment)?;
+    let (plan, exit_with_parent) = (plan.as_ref(), launch.exit_with_parent);
+    let mut config = launch.describe_to(config);
     config.cluster_secret = Some(config.cluster_secret.map_or_else(personal_cluster_secret, Ok)?);
-    (config.version, config.command_template) = (VERSION, command_template);
-    config.is_snapshot_dir_private = private_snapshot_dir;
-    let sizes = sizing::report(process.memory, &frontend_sizes(&config));
-    let plan = process.plan.as_ref();
+    let sizes = sizing::report(plan, &frontend_sizes(&config));
     check_limit(plan, exit_with_parent)?;
     run("frontend", &process, exit_with_parent, async move |metrics, shutdown| {
         tracing::info!("{sizes}");
@@ -61,13 +77,14 @@ pub(crate) fn frontend(
 }
 
 /// Runs a worker until SIGTERM, SIGINT, or with `exit_with_parent` until standard input ends.
-pub(crate) fn worker(RoleArgs { flags, exit_with_parent, .. }: WorkerArgs) -> anyhow::Result<()> {
-    let (mut config, process) = crate::settings::worker::read(flags, &ProcessEnvironment)?;
+pub(crate) fn worker(RoleArgs { flags, launch }: WorkerArgs) -> anyhow::Result<()> {
+    let RoleSettings { mut config, process, plan } =
+        crate::settings::worker::read(flags, &ProcessEnvironment)?;
+    let (plan, exit_with_parent) = (plan.as_ref(), launch.exit_with_parent);
     config.cluster_secret = Some(config.cluster_secret.map_or_else(personal_cluster_secret, Ok)?);
     config.version = VERSION;
     end_on_panic(None);
-    let sizes = sizing::report(process.memory, &worker_sizes(&config));
-    let plan = process.plan.as_ref();
+    let sizes = sizing::report(plan, &worker_sizes(&config));
     check_limit(plan, exit_with_parent)?;
     run("worker", &process, exit_with_parent, async move |metrics, shutdown| {
         tracing::info!("{sizes}");

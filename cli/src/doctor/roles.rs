@@ -6,11 +6,12 @@ use tercet_transfer::dial;
 use super::{archive, postgres};
 use crate::findings::{Level, Report, machine};
 use crate::role::{FrontendArgs, WorkerArgs};
-use crate::settings::process::Process;
+use crate::settings::process::RoleSettings;
+use crate::settings::sizing::Plan;
 use crate::settings::{self, Problems, ProcessEnvironment};
 
 /// Reports on a role's settings, and returns its configuration if the role could start with them.
-fn checked<C>(report: &mut Report, read: Result<(C, Process), Problems>) -> Option<(C, Process)> {
+fn checked<S>(report: &mut Report, read: Result<S, Problems>) -> Option<S> {
     let (config, error) = match read {
         Ok(config) => (Some(config), None),
         Err(problems) => (None, Some(problems.into())),
@@ -20,11 +21,9 @@ fn checked<C>(report: &mut Report, read: Result<(C, Process), Problems>) -> Opti
 }
 
 pub(super) async fn frontend(report: &mut Report, args: FrontendArgs) {
-    let Some((config, process)) = checked(report, settings::frontend::read(args.flags, &ProcessEnvironment))
-    else {
-        return;
-    };
-    machine::memory(report, "frontend", process.plan.as_ref());
+    let read = settings::frontend::read(args.flags, &ProcessEnvironment);
+    let Some(RoleSettings { config, plan, .. }) = checked(report, read) else { return };
+    machine::memory(report, "frontend", plan.as_ref());
     for (setting, address) in
         [("resp", config.resp_listen), ("rest", config.rest_listen), ("listen", config.grpc_listen)]
     {
@@ -62,11 +61,9 @@ pub(super) async fn frontend(report: &mut Report, args: FrontendArgs) {
 }
 
 pub(super) async fn worker(report: &mut Report, args: WorkerArgs) {
-    let Some((config, process)) = checked(report, settings::worker::read(args.flags, &ProcessEnvironment))
-    else {
-        return;
-    };
-    machine::memory(report, "worker", process.plan.as_ref());
+    let read = settings::worker::read(args.flags, &ProcessEnvironment);
+    let Some(RoleSettings { config, plan, .. }) = checked(report, read) else { return };
+    machine::memory(report, "worker", plan.as_ref());
     machine::port(report, "listen", config.grpc_listen);
     if let Some(address) = config.metrics_listen {
         machine::port(report, "metrics-listen", address);
@@ -82,6 +79,6 @@ pub(super) async fn worker(report: &mut Report, args: WorkerArgs) {
         machine::certificates(report, tls.files());
     }
     // The memory of a worker's container says nothing about that of its PostgreSQL.
-    let memory = process.memory.filter(|_| !crate::memory::is_in_container());
+    let memory = plan.as_ref().map(Plan::memory).filter(|_| !crate::memory::is_in_container());
     postgres::check(report, &config, memory).await;
 }

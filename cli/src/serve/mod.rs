@@ -17,9 +17,9 @@ use tercet_serve::{EarlierLife, Settings, WORKER_THREAD};
 use tercet_worker::sole::{BYTES_MAX_DEFAULT, Sole};
 
 use crate::memory::Pages;
-use crate::role;
+use crate::role::{self, Launch};
 use crate::settings::serve::{ServeRole, ServeSettings};
-use crate::settings::{Flags, ProcessEnvironment, sizing};
+use crate::settings::{Flags, Problems, ProcessEnvironment, sizing};
 
 const GUARANTEE: &str =
     "An acknowledged write is committed in PostgreSQL, and reads are as consistent as its own.";
@@ -39,43 +39,45 @@ Examples:
   tercet serve postgres://shop@db.example.org/shop
   DATABASE_URL=postgres://… TERCET_PASSWORD=secret tercet serve --resp 0.0.0.0:6379 --rest 0.0.0.0:8080")]
 pub(crate) struct ServeArgs {
-    /// The database, as a postgres:// URL or a connection string [env: DATABASE_URL]
-    // Further words are refused with the settings, because clap's error would quote them, password and all.
-    url: Vec<String>,
     #[command(flatten)]
-    flags: Flags<ServeRole>,
-    /// Exit when standard input closes (used by `tercet up`)
-    #[arg(long, hide = true)]
-    exit_with_parent: bool,
-    /// The form of the commands in advice (used by `tercet up`)
-    #[arg(long, hide = true)]
-    command_template: Option<String>,
-    /// `snapshot-dir` lies in the data directory (used by `tercet up`)
-    #[arg(long, hide = true)]
-    private_snapshot_dir: bool,
+    settings: SettingArgs,
+    #[command(flatten)]
+    launch: Launch,
     /// What this process has kept from before it replaced itself
     #[arg(long, hide = true, env = again::VARIABLE)]
     earlier_life: Option<EarlierLife>,
 }
 
+// The arguments that `tercet doctor serve` takes too. A doc comment here would become the commands' help.
+#[derive(clap::Args, Debug)]
+pub(crate) struct SettingArgs {
+    /// The database, as a postgres:// URL or a connection string [env: DATABASE_URL]
+    // Further words are refused with the settings, because clap's error would quote them, password and all.
+    url: Vec<String>,
+    #[command(flatten)]
+    flags: Flags<ServeRole>,
+}
+
+impl SettingArgs {
+    pub(crate) fn read(self) -> Result<ServeSettings, Problems> {
+        crate::settings::serve::read(self.url, self.flags, &ProcessEnvironment)
+    }
+}
+
 /// Stands by or serves until SIGTERM or SIGINT.
-pub(crate) fn run(args: ServeArgs) -> anyhow::Result<()> {
-    let ServeArgs { url, flags, exit_with_parent, command_template, private_snapshot_dir, earlier_life } =
-        args;
-    let mut settings = crate::settings::serve::read(url, flags, &ProcessEnvironment)?;
-    (settings.frontend.version, settings.worker.version) = (role::VERSION, role::VERSION);
-    settings.frontend.command_template = command_template;
-    settings.frontend.is_snapshot_dir_private = private_snapshot_dir;
-    let process = settings.process.clone();
-    role::check_limit(process.plan.as_ref(), exit_with_parent)?;
+pub(crate) fn run(ServeArgs { settings, launch, earlier_life }: ServeArgs) -> anyhow::Result<()> {
+    let ServeSettings { frontend, worker, process, plan, bytes_max, beacon } = settings.read()?;
+    let (plan, exit_with_parent) = (plan.as_ref(), launch.exit_with_parent);
+    let frontend = launch.describe_to(frontend);
+    let worker = tercet_worker::Config { version: role::VERSION, ..worker };
+    role::check_limit(plan, exit_with_parent)?;
     role::end_on_panic(Some(WORKER_THREAD));
     let mut ended = None;
     role::run("serve", &process, exit_with_parent, async |metrics, shutdown| {
-        let sizes = [role::frontend_sizes(&settings.frontend), role::worker_sizes(&settings.worker)].concat();
-        tracing::info!("{}", sizing::report(process.memory, &sizes));
+        let sizes = [role::frontend_sizes(&frontend), role::worker_sizes(&worker)].concat();
+        tracing::info!("{}", sizing::report(plan, &sizes));
         // This process often idles beside a developer's tests or a small application.
-        role::keep_to(process.plan.as_ref(), settings.frontend.memory.headroom.clone(), Pages::Small)?;
-        let ServeSettings { frontend, worker, bytes_max, beacon, .. } = settings;
+        role::keep_to(plan, frontend.memory.headroom.clone(), Pages::Small)?;
         let sole = Sole::new(&worker, Some(bytes_max.unwrap_or(BYTES_MAX_DEFAULT)))?;
         if earlier_life.is_none() && !output::is_json() {
             output::message(&banner(&sole.database(), bytes_max));

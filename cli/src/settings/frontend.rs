@@ -3,10 +3,11 @@
 use std::net::SocketAddr;
 
 use tercet_common::message::LEASE_MAX;
-use tercet_config::Config;
-use tercet_settings::{Setting, Settings};
+use tercet_config::{Config, KeptValues, NameField, RingWorker};
+use tercet_settings::{Secret, Setting, Settings};
 
-use super::process::Process;
+use super::process::{Process, RoleSettings};
+use super::sizing::{Plan, plan_frontend};
 use super::{Environment, Flags, Problems, Reader, Role, overlap, tls};
 
 /// The default share of commands to trace once a collector is configured.
@@ -23,31 +24,88 @@ impl Role for FrontendRole {
 pub(crate) fn read(
     flags: Flags<FrontendRole>,
     environment: &dyn Environment,
-) -> Result<(Config, Process), Problems> {
-    let mut reader = Reader::new(flags, environment);
-    tls::check_demands_for_clients(&mut reader);
-    tls::check_demands_for_cluster(&mut reader);
-    let (mut c, mut process) = read_common(&mut reader);
-    reader.require("workers");
-    reader.set("workers", &mut c);
-    reader.set("listen", &mut c);
-    reader.set("advertise", &mut c);
-    c.cluster_secret = reader.cluster_secret();
-    reader.require_cluster_secret(c.grpc_listen, c.cluster_secret.is_some());
-    check_sentinel(&mut reader, &c, c.sentinel_listen.is_some());
-    check_ports(&mut reader, &c, c.grpc_listen);
-    process.plan = process.memory.map(|memory| super::sizing::plan_frontend(&reader, &mut c, memory));
-    reader.finish(Some((c, process)))
+) -> Result<RoleSettings<Config>, Problems> {
+    let mut r = Reader::new(flags, environment);
+    tls::check_demands_for_clients(&mut r);
+    tls::check_demands_for_cluster(&mut r);
+    r.require("workers");
+    let (mut config, process) = read_except(&mut r, &[]);
+    r.require_cluster_secret(config.grpc_listen, config.cluster_secret.is_some());
+    check_sentinel(&mut r, &config, config.sentinel_listen.is_some());
+    check_ports(&mut r, &config, config.grpc_listen);
+    let plan = process.memory(environment).map(|memory| plan_frontend(&r, &mut config, memory));
+    r.finish(Some(RoleSettings { config, process, plan }))
 }
 
-/// Reads the settings that a frontend has in every mode, and leaves their problems with the reader. The caller supplies
-/// the workers, the address for them and their secret. The memory is not divided yet.
-pub(super) fn read_common(r: &mut Reader<'_>) -> (Config, Process) {
+/// The settings of a frontend in `tercet serve` and `tercet up`, which tie it to its workers themselves.
+///
+/// Invariant: nobody gets a [`Config`] from it without supplying those ties.
+#[derive(Debug)]
+pub(crate) struct UntiedFrontend(Config);
+
+impl UntiedFrontend {
+    /// Reads the settings, and leaves their problems with the reader.
+    pub(super) fn read(r: &mut Reader<'_>) -> (Self, Process) {
+        let (config, process) = read_except(r, &["workers", "listen", "advertise", "cluster-secret"]);
+        (Self(config), process)
+    }
+
+    /// Returns the configuration of a frontend whose only worker is in the same process. The memory is not divided yet.
+    pub(super) fn tie_to_one(self, worker: RingWorker, listen: SocketAddr, secret: Secret) -> Config {
+        Config {
+            workers: vec![worker],
+            grpc_listen: listen,
+            cluster_secret: Some(secret),
+            has_one_database: true,
+            ..self.0
+        }
+    }
+
+    /// See [`check_sentinel`].
+    pub(super) fn check_sentinel(&self, r: &mut Reader<'_>, has_port: bool) {
+        check_sentinel(r, &self.0, has_port);
+    }
+
+    /// Returns how such a frontend would divide this many bytes of memory.
+    pub(super) fn plan(mut self, r: &Reader<'_>, memory: u64) -> Plan {
+        plan_frontend(r, &mut self.0, memory)
+    }
+
+    pub(crate) fn is_in_protected_mode(&self) -> bool {
+        self.0.protected_mode
+    }
+
+    pub(crate) fn resets_default_user(&self) -> bool {
+        self.0.reset_default_user
+    }
+
+    pub(crate) fn certificate_user(&self) -> NameField {
+        self.0.certificate_user
+    }
+
+    /// See [`Config::states`].
+    pub(crate) fn states(&self, key: &str) -> bool {
+        self.0.states(key)
+    }
+
+    /// See [`Config::keep_in`].
+    pub(crate) fn keep_in(&self, kept: &mut KeptValues) {
+        self.0.keep_in(kept);
+    }
+
+    #[cfg(test)]
+    pub(super) fn values(&self) -> &Config {
+        &self.0
+    }
+}
+
+/// Reads all settings but the `skipped` ones, in the order of their declaration, since some build on earlier ones.
+fn read_except(r: &mut Reader<'_>, skipped: &[&str]) -> (Config, Process) {
     let mut c = Config::new(Vec::new());
-    for setting in Config::SETTINGS {
+    for setting in Config::SETTINGS.iter().filter(|setting| !skipped.contains(&setting.key)) {
         match setting.key {
             "password" => c.password = r.password(),
-            "workers" | "listen" | "advertise" | "cluster-secret" => {}
+            "cluster-secret" => c.cluster_secret = r.cluster_secret(),
             "tls-cert" => c.tls = tls::for_clients(r),
             "cluster-tls-cert" => c.cluster_tls = tls::for_cluster(r),
             // This one is read below, because its default depends on the settings of the process.
@@ -95,7 +153,7 @@ fn relations(r: &mut Reader<'_>, c: &Config) {
 }
 
 /// Checks `sentinel-open`. `has_port` says whether the frontend will have a separate port for Sentinel.
-pub(super) fn check_sentinel(r: &mut Reader<'_>, c: &Config, has_port: bool) {
+fn check_sentinel(r: &mut Reader<'_>, c: &Config, has_port: bool) {
     if c.sentinel_open && !has_port {
         r.problem("`sentinel-open` needs a separate port: set `sentinel` too");
     }
@@ -125,7 +183,7 @@ mod tests {
     use super::*;
 
     fn parse(pairs: &[(&str, &str)]) -> Result<Config, String> {
-        let (config, _) = read(flags(pairs), &BTreeMap::new()).map_err(|e| e.to_string())?;
+        let config = read(flags(pairs), &BTreeMap::new()).map_err(|e| e.to_string())?.config;
         assert!(config.stated.iter().eq(BTreeMap::from_iter(pairs.iter().copied()).keys()));
         Ok(Config { stated: Default::default(), ..config })
     }

@@ -5,13 +5,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use indicatif::HumanBytes;
-use tercet_config::Config;
 
-use super::frontend::{self, FrontendRole};
-use super::sizing::{LocalMemory, Plan, plan_frontend, plan_worker};
+use super::frontend::{FrontendRole, UntiedFrontend};
+use super::sizing::{LocalMemory, Plan};
 use super::tls::{MODES, is_demanded, logs_clients_in};
 use super::up::{TlsArgs, own_keys};
-use super::worker::{self, WorkerRole};
+use super::worker::{UntiedWorker, WorkerRole};
 use super::{Environment, Origin, Problems, Reader, keys, variable};
 
 /// The settings of the roles that `tercet up` chooses itself for each part.
@@ -69,8 +68,8 @@ impl PartSettings {
 #[derive(Debug)]
 pub(crate) struct LocalSettings {
     pub(crate) parts: PartSettings,
-    /// The configuration that the frontends will have, except for the settings that `tercet up` gives them.
-    pub(crate) frontend: Config,
+    /// The settings among `parts` that are for the frontends.
+    pub(crate) frontend: UntiedFrontend,
     /// The bytes of memory that all parts share, if they are known.
     pub(crate) memory: Option<u64>,
 }
@@ -98,10 +97,11 @@ impl LocalSettings {
         let memory = LocalMemory::divide(self.memory, frontends, workers);
         // The problems of these settings were reported when they were first read.
         let r = &mut Reader::without_flags(&self.parts, BTreeMap::new());
-        let ((mut frontend, _), mut worker) = (frontend::read_common(r), worker::read_common(r));
+        let (frontend, _) = UntiedFrontend::read(r);
+        let worker = UntiedWorker::read(r);
         [
-            memory.per_frontend.map(|memory| plan_frontend(r, &mut frontend, memory)),
-            memory.per_worker.map(|memory| plan_worker(r, &mut worker, memory)),
+            memory.per_frontend.map(|memory| frontend.plan(r, memory)),
+            memory.per_worker.map(|memory| worker.plan(r, memory)),
         ]
     }
 
@@ -180,15 +180,11 @@ pub(crate) fn read(
         );
     }
     let mut of_parts = Reader::without_flags(&inherited, file.clone());
-    let (frontend, process) = frontend::read_common(&mut of_parts);
-    frontend::check_sentinel(
-        &mut of_parts,
-        &frontend,
-        supplied.sentinel_port || frontend.sentinel_listen.is_some(),
-    );
-    worker::read_common(&mut of_parts);
+    let (frontend, process) = UntiedFrontend::read(&mut of_parts);
+    frontend.check_sentinel(&mut of_parts, supplied.sentinel_port);
+    UntiedWorker::read(&mut of_parts);
     own.problems.append(&mut of_parts.problems);
-    let memory = process.memory_share.within(environment.memory_limit());
+    let memory = process.memory(environment);
     let mut parts = inherited;
     parts.0.extend(file.into_iter().map(|(key, value)| (variable(&key), value)));
     own.finish(Some(LocalSettings { parts, frontend, memory }))

@@ -3,8 +3,8 @@
 use tercet_settings::parse::{choice, count};
 use tercet_settings::{Setting, Settings, settings};
 
-use super::Reader;
 use super::sizing::{MemoryShare, Plan};
+use super::{Environment, Reader};
 
 pub(crate) const SETTINGS: &[Setting] = Process::SETTINGS;
 
@@ -20,12 +20,6 @@ settings! {
         /// memory
         #[setting("memory-bytes", "SIZE|PERCENT", default = "100%", parse = MemoryShare::parse)]
         pub(crate) memory_share: MemoryShare,
-
-        /// The bytes of memory that `memory_share` gives the process on this machine, if they are known.
-        pub(crate) memory: Option<u64> = None,
-
-        /// The division of `memory` among the parts of the role, if it is known.
-        pub(crate) plan: Option<Plan> = None,
 
         /// The log level, or levels by module, such as `info,tercet_worker=debug`
         #[setting("log", "FILTER", default = "info", parse = log_filter)]
@@ -58,12 +52,25 @@ impl Process {
         {
             reader.set(key, &mut process);
         }
-        process.memory = process.memory_share.within(reader.environment.memory_limit());
         if tercet_cli::output::is_json() {
             process.log_format = LogFormat::Json;
         }
         process
     }
+
+    /// Returns the bytes of memory that the process may count on, if they are known.
+    pub(super) fn memory(&self, environment: &dyn Environment) -> Option<u64> {
+        self.memory_share.within(environment.memory_limit())
+    }
+}
+
+/// The checked settings of `tercet frontend` or `tercet worker`.
+#[derive(Debug)]
+pub(crate) struct RoleSettings<C> {
+    pub(crate) config: C,
+    pub(crate) process: Process,
+    /// The division of the memory among the parts of the role, if the memory is known.
+    pub(crate) plan: Option<Plan>,
 }
 
 fn threads(text: &str) -> Result<usize, String> {

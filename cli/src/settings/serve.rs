@@ -10,10 +10,11 @@ use tercet_settings::parse::size;
 use tercet_settings::{Secret, Setting, address};
 use tercet_worker::sole::BYTES_MAX_MIN;
 
-use super::frontend::{self, FrontendRole};
+use super::frontend::{self, FrontendRole, UntiedFrontend};
 use super::process::Process;
-use super::worker::{self, WorkerRole};
-use super::{Environment, Flags, Problems, Reader, Role, sizing, tls};
+use super::sizing::{Plan, plan_both};
+use super::worker::{UntiedWorker, WorkerRole};
+use super::{Environment, Flags, Problems, Reader, Role, tls};
 
 /// The worker's name, unless `id` gives another.
 const WORKER_ID: &str = "w1";
@@ -103,9 +104,11 @@ impl Role for ServeRole {
 #[derive(Debug)]
 pub(crate) struct ServeSettings {
     pub(crate) frontend: tercet_config::Config,
-    /// The worker's settings. Its `frontends` are left to the caller, who learns the port.
+    /// The worker's settings. It has no `frontends`, since the frontend takes a free port in each life.
     pub(crate) worker: tercet_worker::Config,
     pub(crate) process: Process,
+    /// The division of the memory among the parts of both roles, if the memory is known.
+    pub(crate) plan: Option<Plan>,
     /// The limit on the bytes of Tercet's tables, unless it is left out.
     pub(crate) bytes_max: Option<u64>,
     /// Where standbys check that this process serves.
@@ -132,29 +135,21 @@ pub(crate) fn read(
     tls::check_demands_for_clients(&mut r);
     let beacon = r.get("listen", address::listen);
     let bytes_max = r.get(BYTES_MAX, bytes_max);
-    let ((mut frontend, mut process), mut worker) =
-        (frontend::read_common(&mut r), worker::read_common(&mut r));
+    let (frontend, process) = UntiedFrontend::read(&mut r);
+    let process = if r.is_set("log") { process } else { Process { log: LOG.to_owned(), ..process } };
+    let worker = UntiedWorker::read(&mut r);
+    let id = r.get("id", |text| WorkerId::new(text).map_err(|error| error.to_string()));
+    let id = id.unwrap_or_else(|| WorkerId::new(WORKER_ID).expect("this name is valid"));
+
+    let secret = Secret::new(random_secret());
+    let mut worker = worker.tie_to_one(id.clone(), INTERNAL, secret.clone());
+    let member = RingWorker { id, virtual_nodes: worker.virtual_nodes, zone: String::new() };
+    let mut frontend = frontend.tie_to_one(member, INTERNAL, secret);
     take_hosted_port(&mut r, &mut frontend);
-    if !r.is_set("log") {
-        process.log = LOG.to_owned();
-    }
-    worker.id = WorkerId::new(WORKER_ID).expect("this name is valid");
-    r.set("id", &mut worker);
-    r.set("postgres", &mut worker);
-    frontend.grpc_listen = INTERNAL;
-    worker.grpc_listen = INTERNAL;
-    worker.metrics_listen = None;
-    // A frontend may take a higher limit from the stored settings, and its worker must not have a lower one.
-    worker.value_bytes_max = tercet_config::Config::VALUE_BYTES_CEILING;
-    frontend.workers =
-        vec![RingWorker { id: worker.id.clone(), virtual_nodes: worker.virtual_nodes, zone: String::new() }];
-    frontend.has_one_database = true;
-    let secret = Some(Secret::new(random_secret()));
-    (frontend.cluster_secret, worker.cluster_secret) = (secret.clone(), secret);
-    process.plan = process.memory.map(|memory| sizing::plan_both(&r, &mut frontend, &mut worker, memory));
+    let plan = process.memory(environment).map(|memory| plan_both(&r, &mut frontend, &mut worker, memory));
     let beacon = beacon.unwrap_or(SocketAddr::new(frontend.resp_listen.ip(), 0));
     frontend::check_ports(&mut r, &frontend, beacon);
-    r.finish(Some(ServeSettings { frontend, worker, process, bytes_max, beacon }))
+    r.finish(Some(ServeSettings { frontend, worker, process, plan, bytes_max, beacon }))
 }
 
 fn bytes_max(text: &str) -> Result<u64, String> {
@@ -332,8 +327,8 @@ mod tests {
     #[test]
     fn both_roles_together_keep_to_the_memory() {
         for (memory, fits) in [("300MiB", false), ("512MiB", true), ("1GiB", true), ("64GiB", true)] {
-            let ServeSettings { frontend, process, .. } = parse(&[("memory-bytes", memory)]).unwrap();
-            let plan = process.plan.unwrap();
+            let ServeSettings { frontend, plan, .. } = parse(&[("memory-bytes", memory)]).unwrap();
+            let plan = plan.unwrap();
             assert_eq!(plan.excess().is_none(), fits, "{memory}");
             assert_eq!(frontend.memory.headroom.ceiling(), plan.ceiling());
         }

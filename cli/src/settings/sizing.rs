@@ -82,6 +82,11 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
+    /// The memory that the process counts on.
+    pub(crate) fn memory(&self) -> u64 {
+        self.memory as u64
+    }
+
     /// The resident size above which the process takes no large work. Settings that do not fit keep their meaning, so
     /// they raise it.
     pub(crate) fn ceiling(&self) -> usize {
@@ -270,9 +275,9 @@ impl LocalMemory {
 }
 
 /// The sentence with which a frontend or a worker reports the sizes of its caches and queues.
-pub(crate) fn report(memory: Option<u64>, caches: &[(&str, usize)]) -> String {
+pub(crate) fn report(plan: Option<&Plan>, caches: &[(&str, usize)]) -> String {
     let sizes = caches.iter().map(|(setting, bytes)| format!("{setting} is {}", HumanBytes(*bytes as u64)));
-    let memory = memory.map_or("an unknown amount".to_owned(), |bytes| HumanBytes(bytes).to_string());
+    let memory = plan.map_or("an unknown amount".to_owned(), |plan| HumanBytes(plan.memory()).to_string());
     format!("counting on {memory} of memory: {}", Vec::from_iter(sizes).join(", "))
 }
 
@@ -287,17 +292,17 @@ mod tests {
     const GIB: u64 = 1 << 30;
 
     fn frontend_config(pairs: &[(&str, &str)]) -> tercet_config::Config {
-        frontend::read(flags(&[pairs, &[("workers", "a,b,c")]].concat()), &BTreeMap::new()).unwrap().0
+        frontend::read(flags(&[pairs, &[("workers", "a,b,c")]].concat()), &BTreeMap::new()).unwrap().config
     }
 
     fn frontend_plan(pairs: &[(&str, &str)]) -> Plan {
         let pairs = [pairs, &[("workers", "a,b,c")]].concat();
-        frontend::read(flags(&pairs), &BTreeMap::new()).unwrap().1.plan.unwrap()
+        frontend::read(flags(&pairs), &BTreeMap::new()).unwrap().plan.unwrap()
     }
 
     fn worker_plan(pairs: &[(&str, &str)]) -> Plan {
         let pairs = [pairs, &[("id", "a"), ("postgres", "host=/")]].concat();
-        worker::read(flags(&pairs), &BTreeMap::new()).unwrap().1.plan.unwrap()
+        worker::read(flags(&pairs), &BTreeMap::new()).unwrap().plan.unwrap()
     }
 
     fn plans(pairs: &[(&str, &str)]) -> [Plan; 2] {
@@ -313,7 +318,7 @@ mod tests {
     /// The row cache, in MiB.
     fn worker_cache(pairs: &[(&str, &str)]) -> usize {
         let pairs = [pairs, &[("id", "a"), ("postgres", "host=/")]].concat();
-        worker::read(flags(&pairs), &BTreeMap::new()).unwrap().0.cache_bytes >> 20
+        worker::read(flags(&pairs), &BTreeMap::new()).unwrap().config.cache_bytes >> 20
     }
 
     #[test]

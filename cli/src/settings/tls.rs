@@ -115,7 +115,8 @@ pub(super) mod tests {
         let (_dir, paths) = certificates();
         let [cert, key, ca] = paths.each_ref().map(String::as_str);
         let read = |settings: &[(&str, &str)]| {
-            frontend::read(flags(&[settings, &[("workers", "a,b,c")]].concat()), &BTreeMap::new()).unwrap().0
+            let flags = flags(&[settings, &[("workers", "a,b,c")]].concat());
+            frontend::read(flags, &BTreeMap::new()).unwrap().config
         };
         let own = [("tls-cert", cert), ("tls-key", key)];
         let kept = read(&[own[0], own[1], ("tls-client-ca", ca)]).kept_values();

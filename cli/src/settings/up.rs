@@ -252,7 +252,8 @@ mod tests {
             (Some(3), 1, 6379, 2)
         );
         assert_eq!((args.place.data_dir, args.password.password), (None, None));
-        assert_eq!((settings.frontend.dataset_bytes_max, settings.frontend.owner_cache_bytes), (7, 8));
+        let frontend = settings.frontend.values();
+        assert_eq!((frontend.dataset_bytes_max, frontend.owner_cache_bytes), (7, 8));
         assert_eq!(settings.parts.get("TERCET_OWNER_CACHE_BYTES").unwrap(), "8");
     }
 
@@ -322,7 +323,7 @@ mod tests {
         let (args, settings) = read(&[], &[], file).unwrap();
         assert_eq!((args.place.data_dir, args.postgres_bin), (Some(home.join("kv")), Some(home.clone())));
         assert_eq!(args.unix.flags(0)[0], format!("--unixsocket={}/s", home.display()));
-        assert_eq!(settings.frontend.snapshot_dir, Some(home.join("saves")));
+        assert_eq!(settings.frontend.values().snapshot_dir, Some(home.join("saves")));
         for key in ["data-dir", "snapshot-dir", "password-file", "tls-cert"] {
             for path in ["$HOME/kv", "${HOME}/kv", "~shop/kv"] {
                 let text = read(&[], &[], &format!("{key} = '{path}'")).unwrap_err();

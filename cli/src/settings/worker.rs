@@ -1,9 +1,13 @@
 //! Reads the settings of `tercet worker`, which [`Config`] declares, and checks them against each other.
 
-use tercet_settings::{Setting, Settings};
+use std::net::SocketAddr;
+
+use tercet_common::WorkerId;
+use tercet_settings::{Secret, Setting, Settings};
 use tercet_worker::Config;
 
-use super::process::Process;
+use super::process::{Process, RoleSettings};
+use super::sizing::{Plan, plan_worker};
 use super::{Environment, Flags, Problems, Reader, Role, overlap, tls};
 
 #[derive(Clone, Debug)]
@@ -17,30 +21,56 @@ impl Role for WorkerRole {
 pub(crate) fn read(
     flags: Flags<WorkerRole>,
     environment: &dyn Environment,
-) -> Result<(Config, Process), Problems> {
-    let mut reader = Reader::new(flags, environment);
-    tls::check_demands_for_cluster(&mut reader);
-    let mut c = read_common(&mut reader);
-    for key in ["id", "postgres"] {
-        reader.require(key);
-        reader.set(key, &mut c);
-    }
-    reader.set("listen", &mut c);
-    reader.set("advertise", &mut c);
-    c.cluster_secret = reader.cluster_secret();
-    let mut process = Process::read(&mut reader);
-    check_addresses(&mut reader, &c);
-    process.plan = process.memory.map(|memory| super::sizing::plan_worker(&reader, &mut c, memory));
-    reader.finish(Some((c, process)))
+) -> Result<RoleSettings<Config>, Problems> {
+    let mut r = Reader::new(flags, environment);
+    tls::check_demands_for_cluster(&mut r);
+    r.require("id");
+    r.require("postgres");
+    let mut config = read_except(&mut r, &[]);
+    let process = Process::read(&mut r);
+    check_addresses(&mut r, &config);
+    let plan = process.memory(environment).map(|memory| plan_worker(&r, &mut config, memory));
+    r.finish(Some(RoleSettings { config, process, plan }))
 }
 
-/// Reads the settings that a worker has in every mode, and leaves their problems with the reader. The caller supplies its
-/// name, its database, its address and the cluster's secret. The memory is not divided yet.
-pub(super) fn read_common(r: &mut Reader<'_>) -> Config {
+/// The settings of a worker in `tercet serve` and `tercet up`, which name it and tie it to its frontends themselves.
+///
+/// Invariant: nobody gets a [`Config`] from it without supplying those ties.
+pub(super) struct UntiedWorker(Config);
+
+impl UntiedWorker {
+    /// Reads the settings, and leaves their problems with the reader.
+    pub(super) fn read(r: &mut Reader<'_>) -> Self {
+        Self(read_except(r, &["id", "listen", "advertise", "cluster-secret"]))
+    }
+
+    /// Returns the configuration of a worker whose only frontend is in the same process, and has no port yet. The memory
+    /// is not divided yet.
+    pub(super) fn tie_to_one(self, id: WorkerId, listen: SocketAddr, secret: Secret) -> Config {
+        Config {
+            id,
+            frontends: Vec::new(),
+            grpc_listen: listen,
+            metrics_listen: None,
+            cluster_secret: Some(secret),
+            // A frontend may take a higher limit from the stored settings, and its worker must not have a lower one.
+            value_bytes_max: tercet_config::Config::VALUE_BYTES_CEILING,
+            ..self.0
+        }
+    }
+
+    /// Returns how such a worker would divide this many bytes of memory.
+    pub(super) fn plan(mut self, r: &Reader<'_>, memory: u64) -> Plan {
+        plan_worker(r, &mut self.0, memory)
+    }
+}
+
+/// Reads all settings but the `skipped` ones, in the order of their declaration, since some build on earlier ones.
+fn read_except(r: &mut Reader<'_>, skipped: &[&str]) -> Config {
     let mut c = Config::default();
-    for setting in Config::SETTINGS {
+    for setting in Config::SETTINGS.iter().filter(|setting| !skipped.contains(&setting.key)) {
         match setting.key {
-            "id" | "postgres" | "listen" | "advertise" | "cluster-secret" => {}
+            "cluster-secret" => c.cluster_secret = r.cluster_secret(),
             key @ "postgres-password" => {
                 if let Some((password, file)) = r.secret_with_file(key) {
                     (c.postgres_password, c.postgres_password_file) = (Some(password), file);
@@ -72,15 +102,13 @@ fn check_addresses(r: &mut Reader<'_>, c: &Config) {
 mod tests {
     use std::collections::BTreeMap;
 
-    use tercet_common::WorkerId;
-
     use super::super::tests::flags;
     use super::*;
 
     const LEAST: [(&str, &str); 2] = [("id", "w1"), ("postgres", "host=/x")];
 
     fn parse(pairs: &[(&str, &str)]) -> Result<Config, String> {
-        read(flags(pairs), &BTreeMap::new()).map(|(config, _)| config).map_err(|e| e.to_string())
+        read(flags(pairs), &BTreeMap::new()).map(|settings| settings.config).map_err(|e| e.to_string())
     }
 
     #[test]

@@ -54,7 +54,7 @@ impl Kept {
         password: Option<String>,
     ) -> anyhow::Result<Self> {
         let mut kept = Self { stored: read(dir)?, archive: None, password, supplied: Vec::new() };
-        if kept.password.is_none() && !settings.frontend.reset_default_user {
+        if kept.password.is_none() && !settings.frontend.resets_default_user() {
             kept.password = dir.password();
             kept.supplied.extend(kept.password.as_ref().map(|_| "the password".to_owned()));
         }
@@ -73,8 +73,8 @@ impl Kept {
         // Only the cluster knows whether CONFIG SET has made this limit one that evicts keys, and so must not be kept.
         passed_on.remove("maxmemory");
         // Without this setting, the holders of certificates would act as `default`, which may have more rights.
-        if settings.frontend.certificate_user != NameField::Off {
-            passed_on.insert(CERTIFICATE_USER.to_owned(), settings.frontend.certificate_user.to_string());
+        if settings.frontend.certificate_user() != NameField::Off {
+            passed_on.insert(CERTIFICATE_USER.to_owned(), settings.frontend.certificate_user().to_string());
         } else if args.tls.tls_auth_clients != Some(true) {
             passed_on.remove(CERTIFICATE_USER);
         }

@@ -224,7 +224,7 @@ async fn up(mut args: UpArgs, progress: &Progress) -> anyhow::Result<()> {
         progress.finish();
         welcome::print_ready(begun.elapsed(), resp, rest, dir.root());
         let tls = tls.as_ref().map(LocalTls::client_options);
-        let access = Access { resp, rest, login, protected_mode: settings.frontend.protected_mode };
+        let access = Access { resp, rest, login, protected_mode: settings.frontend.is_in_protected_mode() };
         progress.say(&welcome::welcome(
             &access,
             &call,

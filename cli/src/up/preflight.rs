@@ -97,7 +97,7 @@ fn check_settings(report: &mut Report, args: &mut UpArgs) {
     }
     if kept.password.is_none() {
         let (Listeners { resp, rest, .. }, protected_mode) =
-            (Listeners::of(args), settings.frontend.protected_mode);
+            (Listeners::of(args), settings.frontend.is_in_protected_mode());
         for refusal in (Access { resp, rest, login: Login::None, protected_mode }).refusals() {
             report.warning("access", refusal, "ignore this if a password is stored in the cluster");
         }
