@@ -395,6 +395,7 @@ mod tests {
             "tercet frontend --workers w1,w2,w3 --password-file x --hedge-after 10ms",
             "tercet worker --id w1 --postgres host=/x --config y --exit-with-parent",
             "tercet healthcheck http://127.0.0.1:9380/readyz",
+            "tercet doctor serve postgres://shop@db/shop --database-bytes-max 1GiB",
             "tercet postgres-settings --memory-bytes 50%",
             "tercet completions zsh",
         ] {

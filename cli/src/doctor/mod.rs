@@ -4,6 +4,7 @@ mod archive;
 mod cluster;
 mod postgres;
 mod roles;
+mod serve;
 
 use std::process::ExitCode;
 
@@ -12,13 +13,14 @@ use tercet_cli::output;
 use crate::findings::{Level, Report};
 use crate::frontend::FrontendAt;
 use crate::role::{FrontendArgs, WorkerArgs};
+use crate::serve::SettingArgs;
 use crate::settings::up::UpArgs;
 use crate::up;
 
 /// Check settings, ports, clocks, disks, PostgreSQL and certificates, and say what to do
 ///
-/// By itself it checks a running cluster. Put `doctor` in front of `up`, `frontend` or `worker` to
-/// check that command's settings on this machine. Exits with 1 if it finds a problem.
+/// By itself it checks a running cluster. Put `doctor` in front of `up`, `serve`, `frontend` or
+/// `worker` to check that command's settings on this machine. Exits with 1 if it finds a problem.
 #[derive(clap::Args, Debug)]
 pub(crate) struct DoctorArgs {
     #[command(subcommand)]
@@ -31,6 +33,8 @@ pub(crate) struct DoctorArgs {
 enum Part {
     /// Check whether `tercet up` can start with these options
     Up(Box<UpArgs>),
+    /// Check whether `tercet serve` can start with these settings, and what it finds in its database
+    Serve(SettingArgs),
     /// Check a frontend's settings, ports and certificates
     Frontend(FrontendArgs),
     /// Check a worker's settings, ports, certificates and PostgreSQL
@@ -48,6 +52,7 @@ pub(crate) async fn run(args: DoctorArgs) -> anyhow::Result<ExitCode> {
                 archive::check(&mut report, location, Level::Problem).await;
             }
         }
+        Some(Part::Serve(args)) => serve::check(&mut report, args).await,
         Some(Part::Frontend(args)) => roles::frontend(&mut report, args).await,
         Some(Part::Worker(args)) => roles::worker(&mut report, args).await,
     }

@@ -18,14 +18,24 @@ pub(super) async fn check(report: &mut Report, worker: &Config, memory: Option<u
     let subject = format!("{}-db", worker.id);
     match Box::pin(inspect(worker)).await {
         Ok(found) => judge(report, &subject, &found, memory),
-        Err(StoreError::Refused(reason)) => {
-            report.problem(&subject, reason, "correct that, or the setting `postgres`")
-        }
-        Err(StoreError::Unreachable(reason)) if reason.is_too_many_connections() => {
-            report.problem(&subject, reason, "raise the CONNECTION LIMIT, or max_connections")
-        }
-        Err(error) => report.problem(&subject, error, "start PostgreSQL, or correct the setting `postgres`"),
+        Err(error) => failure(report, &subject, &error, "the setting `postgres`"),
     }
+}
+
+/// Reports why a database cannot be looked at. `address` names the place where the user has given its address.
+pub(super) fn failure(report: &mut Report, subject: &str, error: &StoreError, address: &str) {
+    let advice = match error {
+        _ if error.is_refused_login() => format!(
+            "correct the login or the TLS options in {address}. If the role has a new password, a running process needs \
+             it too: it rereads `postgres-password-file` and ~/.pgpass, but a new URL needs a restart"
+        ),
+        StoreError::Refused(_) => format!("correct that, or {address}"),
+        StoreError::Unreachable(cause) if cause.is_too_many_connections() => {
+            "raise the CONNECTION LIMIT, or max_connections".to_owned()
+        }
+        _ => format!("start PostgreSQL, or correct {address}"),
+    };
+    report.problem(subject, error, &advice);
 }
 
 fn judge(report: &mut Report, subject: &str, found: &Inspection, memory: Option<u64>) {

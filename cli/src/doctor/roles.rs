@@ -11,7 +11,7 @@ use crate::settings::sizing::Plan;
 use crate::settings::{self, Problems, ProcessEnvironment};
 
 /// Reports on a role's settings, and returns its configuration if the role could start with them.
-fn checked<S>(report: &mut Report, read: Result<S, Problems>) -> Option<S> {
+pub(super) fn checked<S>(report: &mut Report, read: Result<S, Problems>) -> Option<S> {
     let (config, error) = match read {
         Ok(config) => (Some(config), None),
         Err(problems) => (None, Some(problems.into())),
@@ -27,11 +27,16 @@ pub(super) async fn frontend(report: &mut Report, args: FrontendArgs) {
     for (setting, address) in
         [("resp", config.resp_listen), ("rest", config.rest_listen), ("listen", config.grpc_listen)]
     {
-        machine::port(report, setting, address);
+        machine::port(report, setting, address, true);
     }
     if let Some(address) = config.sentinel_listen {
-        machine::port(report, "sentinel", address);
+        machine::port(report, "sentinel", address, true);
     }
+    gateways(report, &config).await;
+}
+
+/// Checks whom a frontend serves, its certificates, its limit on open files and its archive.
+pub(super) async fn gateways(report: &mut Report, config: &tercet_config::Config) {
     let is_exposed = !config.resp_listen.ip().is_loopback() || !config.rest_listen.ip().is_loopback();
     if is_exposed && config.password.is_none() {
         let advice = "set `password-file`, unless ACL SETUSER has locked the user `default`";
@@ -64,9 +69,9 @@ pub(super) async fn worker(report: &mut Report, args: WorkerArgs) {
     let read = settings::worker::read(args.flags, &ProcessEnvironment);
     let Some(RoleSettings { config, plan, .. }) = checked(report, read) else { return };
     machine::memory(report, "worker", plan.as_ref());
-    machine::port(report, "listen", config.grpc_listen);
+    machine::port(report, "listen", config.grpc_listen, true);
     if let Some(address) = config.metrics_listen {
-        machine::port(report, "metrics-listen", address);
+        machine::port(report, "metrics-listen", address, true);
     }
     for frontend in &config.frontends {
         let advice = "start it, open the port, or correct the setting `frontends`";

@@ -23,16 +23,17 @@ const PEM_BYTES_MAX: u64 = 4 << 20;
 const RENEW_DAYS: i64 = 30;
 const DAY_SECONDS: i64 = 86_400;
 
-pub(crate) fn port(report: &mut Report, setting: &str, address: SocketAddr) {
+/// Reports whether a listener could be opened. `may_be_ours` says whether the process that is checked may be running.
+pub(crate) fn port(report: &mut Report, setting: &str, address: SocketAddr, may_be_ours: bool) {
     let advice = format!("change the setting `{setting}`");
     match TcpListener::bind(address) {
         Ok(_) => report.ok("port", format!("{address} is free")),
         Err(error) if error.kind() == ErrorKind::AddrInUse => {
-            report.warning(
-                "port",
-                format!("{address} is in use"),
-                &format!("unless Tercet itself uses it, {advice}"),
-            );
+            let (level, advice) = match may_be_ours {
+                true => (Level::Warning, format!("unless Tercet itself uses it, {advice}")),
+                false => (Level::Problem, format!("stop the program that uses it, or {advice}")),
+            };
+            report.add(level, "port", format!("{address} is in use"), &advice);
         }
         Err(error) => report.problem("port", format!("cannot listen on {address}: {error}"), &advice),
     }

@@ -2,6 +2,7 @@
 
 mod cleaners;
 mod copies;
+mod doctor;
 mod other_users;
 mod standby;
 
