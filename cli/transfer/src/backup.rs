@@ -167,7 +167,7 @@ impl<'a> Backup<'a> {
             bar.set_position(self.snapshot.keys_read);
         }
         self.writer.finish()?;
-        let manifest = Manifest::seal(self.dir, self.snapshot.clone(), self.selection.shown())?;
+        let manifest = Manifest::seal(self.dir, self.snapshot.clone(), self.selection.shown_safely())?;
         std::fs::remove_file(self.dir.join(PROGRESS))?;
         self.snapshot.end(client);
         Ok(manifest)

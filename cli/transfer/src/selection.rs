@@ -22,9 +22,15 @@ impl Selection {
         self.pattern.is_some()
     }
 
-    /// The pattern as reports and files show it.
+    /// The pattern as text.
     pub(crate) fn shown(&self) -> Option<String> {
         self.pattern.as_ref().map(|pattern| pattern.as_bytes().escape_ascii().to_string())
+    }
+
+    /// The pattern as reports and the manifest show it. A server's URL may be given here by mistake, with its password.
+    pub(crate) fn shown_safely(&self) -> Option<String> {
+        let may_have_login = |text: &str| text.contains("://") && text.contains(['@', '=']);
+        self.shown().map(|text| if may_have_login(&text) { "a URL".to_owned() } else { text })
     }
 
     /// Whether this key is copied. The [keys of a load](own_keys) never are, since a later one would take them for its

@@ -5,7 +5,7 @@ use tempfile::tempdir;
 
 use super::import::{SYNC_AT_ONCE, following, replicated, whole};
 use super::support::{Node, tercet};
-use crate::backup::{Backup, claim};
+use crate::backup::{Backup, backup, claim};
 use crate::selection::Selection;
 
 #[test]
@@ -45,6 +45,20 @@ fn each_command_takes_the_matching_keys_of_all_databases_and_nothing_else() {
     for from in [format!("{path}/all/data.rdb"), url] {
         let verify = |pattern| tercet(&expected, &format!("import {from} --verify --match {pattern}"));
         assert_eq!([verify("cart:*"), verify("[co]*")], [Ok(true), Ok(false)], "{from}");
+    }
+}
+
+#[test]
+fn a_backup_names_its_pattern_unless_that_may_hold_a_password() {
+    let mut source = Node::tercet();
+    for (pattern, shown) in [
+        ("user:*@example.org", "user:*@example.org"),
+        ("redis://ada:Zebra@kv", "a URL"),
+        ("redis://kv?password=Zebra", "a URL"),
+    ] {
+        let (dir, selection) = (tempdir().unwrap(), Selection { pattern: Some(pattern.into()) });
+        let manifest = backup(&mut source.client, dir.path(), &selection).unwrap();
+        assert!(manifest.to_string().contains(&format!("that match {shown} ")), "{manifest}");
     }
 }
 
