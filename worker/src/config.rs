@@ -1,5 +1,7 @@
 //! Declares the worker's settings. The binary reads them from flags, the environment and a file.
 
+mod schema_name;
+
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,6 +14,8 @@ use tercet_settings::security::*;
 use tercet_settings::units::bytes;
 use tercet_settings::{Setting, settings};
 use tercet_tls::Tls;
+
+pub use self::schema_name::SchemaName;
 
 /// The most connections for commits, and for reads. More connections to one PostgreSQL make it slower, not faster.
 const CONNECTIONS_MAX: usize = 64;
@@ -35,6 +39,10 @@ settings! {
 
         /// The file that `postgres_password` came from. It is read again for each new connection.
         pub postgres_password_file: Option<PathBuf> = None,
+
+        /// The schema that holds the store, and nothing else. Stores in different schemas can share a database
+        #[setting("schema", "NAME", default = "tercet", parse = str::parse::<SchemaName>)]
+        pub schema: SchemaName,
 
         /// Where the worker sees its PostgreSQL's data directory or one above it, to watch the disk; not needed with a socket file
         #[setting("postgres-data", "DIRECTORY", parse = path)]

@@ -596,7 +596,7 @@ impl Engine {
                         key_hash = format_args!("{:032x}", u128::from_be_bytes(key.0)),
                         %higher,
                         %lower,
-                        "clocks of two versions contradict their ballots; both are in tercet.conflict"
+                        "clocks of two versions contradict their ballots; both are in the table `conflict`"
                     ),
                     Ok(false) => {}
                     Err(error) => warn!(%error, %higher, %lower, "cannot save a clock conflict"),

@@ -20,5 +20,5 @@ mod symptoms;
 mod tests;
 mod worker;
 
-pub use config::Config;
+pub use config::{Config, SchemaName};
 pub use worker::{RunError, Worker, run};

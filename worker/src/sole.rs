@@ -25,9 +25,7 @@ use tokio::time::sleep;
 use tracing::{error, info, warn};
 
 use crate::engine::{Engine, register_from_store};
-use crate::store::{
-    Applicant, Flaw, Identity, Login, MEND, PostgresStore, Schema, SoleStore, StoreError, Used,
-};
+use crate::store::{Applicant, Flaw, Identity, Login, PostgresStore, Schema, SoleStore, StoreError, Used};
 use crate::{Config, RunError, Worker};
 
 /// The default limit on the bytes of the schema, and the least one that leaves a useful amount of room.
@@ -235,7 +233,7 @@ impl Sole {
             match Box::pin(self.stand_by(&mut report)).await {
                 Ok(()) => return Ok(()),
                 Err(Setback::Fatal(error)) => return Err(error),
-                Err(Setback::Store(StoreError::Broken(cause))) => return Err(RunError::Damaged(cause.text)),
+                Err(Setback::Store(StoreError::Broken(cause))) => return Err(self.damaged(cause.text)),
                 Err(Setback::Store(error @ StoreError::Refused(_))) if !self.was_accepted => {
                     return Err(error.into());
                 }
@@ -289,7 +287,7 @@ impl Sole {
 
     /// Follows the database's position, and fails unless its schema may be served.
     async fn look(&mut self, applicant: &dyn Applicant) -> Result<(), Setback> {
-        let unready = |reason: String| Err(StoreError::Refused(reason).into());
+        let schema = self.store.schema_name();
         let known_table = self.position.as_ref().map(|known| known.journal_table);
         let used = match applicant.schema().await? {
             Schema::Unused { is_requested: true } => {
@@ -298,20 +296,21 @@ impl Sole {
             }
             // A new store would stand in the way of the restore that has probably removed the old one.
             Schema::Unused { .. } if self.position.is_some() => {
-                return unready(format!("the schema tercet is gone or empty. {MEND}"));
+                let cause = format!("the schema {schema} is gone or empty");
+                return Err(refusal(applicant, cause).await?.into());
             }
             Schema::Unused { .. } => return Ok(()),
             // No restore that is under way can mend this. A process that has served waits for the next one all the same.
             Schema::Unfit(flaw @ Flaw::Mixed) if self.position.is_none() => {
-                return Err(Setback::Fatal(StoreError::Refused(flaw.to_string()).into()));
+                return Err(Setback::Fatal(refusal(applicant, flaw.describe(&schema)).await?.into()));
             }
-            Schema::Unfit(flaw) => return unready(flaw.to_string()),
+            Schema::Unfit(flaw) => return Err(refusal(applicant, flaw.describe(&schema)).await?.into()),
             Schema::Used(used) => used,
         };
         if used.lacks_triggers && known_table.is_some_and(|table| table != used.journal_table) {
-            return unready(Flaw::Unfinished.to_string());
+            return Err(refusal(applicant, Flaw::Unfinished.describe(&schema)).await?.into());
         }
-        check_ring(&used).map_err(Setback::Fatal)?;
+        self.check_ring(&used).map_err(Setback::Fatal)?;
         let takes_notices = used.takes_notices;
         self.follow(used);
         if let Some(loss) = self.loss.filter(|_| takes_notices) {
@@ -390,7 +389,7 @@ impl Sole {
                 Ok(Some(Life { worker }))
             }
             Err(RunError::Store(error)) => match error.for_sole() {
-                StoreError::Broken(cause) => Err(RunError::Damaged(cause.text)),
+                StoreError::Broken(cause) => Err(self.damaged(cause.text)),
                 refused @ StoreError::Refused(_) => Err(refused.into()),
                 error => {
                     warn!(%error, "the database could not be opened; will try again");
@@ -415,17 +414,27 @@ impl Sole {
         if let Some(position) = &mut self.position {
             position.journal_seq = engine.journal_seq();
         }
-        self.store.damage().map_or(stopped, |cause| Err(RunError::Damaged(cause)))
+        self.store.damage().map_or(stopped, |cause| Err(self.damaged(cause)))
+    }
+
+    fn damaged(&self, cause: String) -> RunError {
+        RunError::Damaged { schema: self.store.schema_name(), cause }
+    }
+
+    /// Refuses a database that belongs to a ring of several workers, or has voted for one. Starting afresh after a rollback
+    /// would hide its lost votes from them.
+    fn check_ring(&self, used: &Used) -> Result<(), RunError> {
+        let register =
+            register_from_store(&used.register).map_err(|error| self.damaged(error.to_string()))?;
+        let mut rings = register.vote.iter().map(|vote| &vote.config).chain(&register.decided);
+        rings
+            .find(|ring| ring.members.len() > 1)
+            .map_or(Ok(()), |ring| Err(RunError::SeveralWorkers(ring.member_list())))
     }
 }
 
-/// Refuses a database that belongs to a ring of several workers, or has voted for one. Starting afresh after a rollback
-/// would hide its lost votes from them.
-fn check_ring(used: &Used) -> Result<(), RunError> {
-    let register =
-        register_from_store(&used.register).map_err(|error| RunError::Damaged(error.to_string()))?;
-    let mut rings = register.vote.iter().map(|vote| &vote.config).chain(&register.decided);
-    rings
-        .find(|ring| ring.members.len() > 1)
-        .map_or(Ok(()), |ring| Err(RunError::SeveralWorkers(ring.member_list())))
+/// Returns the error that refuses the schema for this `cause`, and names the ways out. Fails if those cannot be told.
+async fn refusal(applicant: &dyn Applicant, cause: String) -> Result<StoreError, StoreError> {
+    let ways_out = applicant.ways_out().await?;
+    Ok(StoreError::Refused(format!("{cause}. {ways_out}")))
 }

@@ -25,7 +25,7 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use tracing::{info, warn};
 
-use crate::config::Config;
+use crate::config::{Config, SchemaName};
 use crate::engine::Engine;
 use crate::service::Service;
 use crate::store::{Store, StoreError};
@@ -58,10 +58,10 @@ pub enum RunError {
     #[error("cannot use the database")]
     Store(#[from] StoreError),
     #[error(
-        "the only copy of the data is damaged: {0}. Restore the database from a backup, or the schema tercet from a \
-         dump. If only an index is damaged, `REINDEX SCHEMA tercet` repairs it"
+        "the only copy of the data is damaged: {cause}. Restore the database from a backup, or the schema {schema} from a \
+         dump. If only an index is damaged, `REINDEX SCHEMA {schema}` repairs it"
     )]
-    Damaged(String),
+    Damaged { schema: SchemaName, cause: String },
     #[error(
         "this database is one copy of a cluster of several workers ({0}): run `tercet worker` on it, and `tercet \
          frontend` for the clients"

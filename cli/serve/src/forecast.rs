@@ -3,9 +3,9 @@
 use tercet_config::Config;
 use tercet_frontend::Standing;
 use tercet_maxmemory::size_limit::{self, DatabaseRoom};
-use tercet_worker::RunError;
 use tercet_worker::sole::{Preview, Sole};
 use tercet_worker::store::{Fullness, GuestInspection, StoreError, inspect_as_guest};
+use tercet_worker::{RunError, SchemaName};
 
 use super::limits;
 use super::note::{Environment, Note};
@@ -46,6 +46,7 @@ impl Forecast {
         let (_, bytes_max) = limits(bytes_max, kept, &Predecessors::default());
         let mut database = Box::pin(inspect_as_guest(worker, bytes_max)).await?;
 
+        let explain = |error: RunError| explain(error, &worker.schema);
         let mut reasons = Vec::from_iter(database.refusals.drain(..).map(|error| explain(error.into())));
         let start = preview.map_err(explain).and_then(|it| judge(it, note.as_ref(), &mut config, worker));
         let start = match start {
@@ -96,9 +97,11 @@ fn judge(
 }
 
 /// Returns the words with which a start would report this error.
-fn explain(error: RunError) -> String {
+fn explain(error: RunError, schema: &SchemaName) -> String {
     match error {
-        RunError::Store(StoreError::Broken(cause)) => RunError::Damaged(cause.text).to_string(),
+        RunError::Store(StoreError::Broken(cause)) => {
+            RunError::Damaged { schema: schema.clone(), cause: cause.text }.to_string()
+        }
         RunError::Store(error) => error.to_string(),
         error => error.to_string(),
     }

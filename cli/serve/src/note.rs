@@ -66,8 +66,8 @@ impl Environment {
 #[derive(Debug, thiserror::Error)]
 pub enum Refusal {
     #[error(
-        "this process has the {setting} {own:?}, but the store in its database has {stored:?}. A database holds one store, \
-         so give another environment a database of its own. If this one is meant to share the keys, give it the same value"
+        "this process has the {setting} {own:?}, but the store in its schema has {stored:?}. Give another environment \
+         a store of its own with `--schema`. If this one is meant to share the keys, give it the same value"
     )]
     OtherEnvironment { setting: &'static str, own: String, stored: String },
     #[error(transparent)]

@@ -39,6 +39,7 @@ use tercet_cli::output;
 use tercet_cli::text_file::read_text;
 use tercet_common::{PARTITIONS, UnixMillis, WorkerId};
 use tercet_ring::ClusterIdentity;
+use tercet_worker::SchemaName;
 use tercet_worker::store::{StoreError, examine, rebuild_records};
 
 use self::disk::Disk;
@@ -73,6 +74,10 @@ pub(crate) struct RecoverArgs {
     /// A worker's database, as in its setting `postgres`; once for each
     #[arg(long, value_name = "CONNECTION")]
     postgres: Vec<String>,
+    /// The workers' setting `schema`: once for all databases, or once for each, in the order --ssh, --pod, --postgres
+    #[arg(long = "schema", value_name = "NAME", env = "TERCET_SCHEMA", default_value = "tercet")]
+    #[arg(value_parser = schema_name)]
+    schemas: Vec<SchemaName>,
     /// A file that holds the password of the databases
     #[arg(long, value_name = "FILE", env = "TERCET_POSTGRES_PASSWORD_FILE")]
     postgres_password_file: Option<PathBuf>,
@@ -107,6 +112,10 @@ pub(crate) struct RecoverArgs {
 fn worker_and_zone(text: &str) -> anyhow::Result<(WorkerId, String)> {
     let (worker, zone) = text.split_once('=').context("expected WORKER=ZONE, such as kv1=a")?;
     Ok((WorkerId::new(worker)?, zone.to_owned()))
+}
+
+fn schema_name(text: &str) -> Result<SchemaName, String> {
+    text.parse().map_err(|expected| format!("expected {expected}"))
 }
 
 /// The connection details of one worker's database.
@@ -206,9 +215,15 @@ async fn open_all(
         .map(read_text)
         .transpose()
         .context("--postgres-password-file")?;
+    ensure!(
+        [1, sources.len()].contains(&args.schemas.len()),
+        "give --schema once for all databases, or once for each of the {}",
+        sources.len()
+    );
     let mut disks = Vec::new();
-    for Source { name, connection, gauge } in sources {
+    for (Source { name, connection, gauge }, schema) in sources.iter().zip(args.schemas.iter().cycle()) {
         let config = tercet_worker::Config {
+            schema: schema.clone(),
             postgres_password: password.as_ref().map(|text| text.trim_end_matches(['\r', '\n']).to_owned()),
             connect_timeout: CONNECT_TIMEOUT,
             statement_timeout: STATEMENT_TIMEOUT,
@@ -233,7 +248,10 @@ async fn open_all(
                 disks.push(disk.with_context(|| name.clone())?);
             }
             Ok(None) => {
-                bail!("{name}: no worker has used this database. Leave it out: an empty worker joins later")
+                bail!(
+                    "{name}: no worker has used the schema {schema} of this database. If its worker has another one, \
+                     name that with --schema. Otherwise leave it out: an empty worker joins later"
+                )
             }
             Err(error @ StoreError::Broken(_)) => {
                 bail!(

@@ -14,6 +14,7 @@ use indicatif::HumanBytes;
 use tercet_cli::output;
 use tercet_config::Config;
 use tercet_serve::{EarlierLife, Settings, WORKER_THREAD};
+use tercet_worker::SchemaName;
 use tercet_worker::sole::{BYTES_MAX_DEFAULT, Sole};
 
 use crate::memory::Pages;
@@ -26,10 +27,10 @@ const GUARANTEE: &str =
 
 /// Run Tercet as one process, on a PostgreSQL that you already have
 ///
-/// It keeps one copy of every key, in the schema `tercet` of that database, and nothing on this machine. An acknowledged
-/// write is committed there. The role needs only the right to create a schema.
+/// It keeps one copy of every key, in a schema of that database, and nothing on this machine. An acknowledged write is
+/// committed there. The role needs only the right to create a schema. With --schema, several stores share a database.
 ///
-/// A second process on the same database stands by. It forwards its clients to the first one, and takes over when that
+/// A second process on the same schema stands by. It forwards its clients to the first one, and takes over when that
 /// fails or stops.
 ///
 /// Every setting can be a flag, a TERCET_… variable or a line of the TOML file given by --config.
@@ -80,7 +81,7 @@ pub(crate) fn run(ServeArgs { settings, launch, earlier_life }: ServeArgs) -> an
         role::keep_to(plan, frontend.memory.headroom.clone(), Pages::Small)?;
         let sole = Sole::new(&worker, Some(bytes_max.unwrap_or(BYTES_MAX_DEFAULT)))?;
         if earlier_life.is_none() && !output::is_json() {
-            output::message(&banner(&sole.database(), bytes_max));
+            output::message(&banner(&worker.schema, &sole.database(), bytes_max));
         }
         let settings = Settings { frontend, worker, beacon, bytes_max, metrics, announce };
         let life = Box::pin(tercet_serve::live(settings, sole, earlier_life, &shutdown)).await?;
@@ -90,10 +91,10 @@ pub(crate) fn run(ServeArgs { settings, launch, earlier_life }: ServeArgs) -> an
     ended.map_or(Ok(()), |life| Err(again::begin(&life)))
 }
 
-fn banner(database: &str, bytes_max: Option<u64>) -> String {
+fn banner(schema: &SchemaName, database: &str, bytes_max: Option<u64>) -> String {
     let unless = if bytes_max.is_some() { "" } else { ", unless an earlier start has set a limit" };
     format!(
-        "Tercet {} keeps one copy of every key, in the schema `tercet` of {database}.\n{GUARANTEE}\n\
+        "Tercet {} keeps one copy of every key, in the schema `{schema}` of {database}.\n{GUARANTEE}\n\
          Its tables take at most {} there{unless}: `database-bytes-max` changes that.",
         env!("CARGO_PKG_VERSION"),
         HumanBytes(bytes_max.unwrap_or(BYTES_MAX_DEFAULT))

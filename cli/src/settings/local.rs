@@ -14,7 +14,7 @@ use super::worker::{UntiedWorker, WorkerRole};
 use super::{Environment, Origin, Problems, Reader, keys, variable};
 
 /// The settings of the roles that `tercet up` chooses itself for each part.
-const CHOSEN: [&str; 10] = [
+const CHOSEN: [&str; 11] = [
     "advertise",
     "cluster-id",
     "cluster-secret",
@@ -25,6 +25,7 @@ const CHOSEN: [&str; 10] = [
     "metrics-listen",
     "postgres",
     "postgres-data",
+    "schema",
 ];
 
 /// The options of `tercet up` that are numbers, whereas the roles' variables of the same names are lists.

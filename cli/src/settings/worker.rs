@@ -131,6 +131,7 @@ mod tests {
             ("id", "w9"),
             ("postgres", "host=/y"),
             ("postgres-password", "p"),
+            ("schema", "jobs"),
             ("postgres-data", "/data"),
             ("frontends", "a:1,b:2"),
             ("listen", "0.0.0.0:1"),

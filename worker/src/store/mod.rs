@@ -40,7 +40,6 @@ pub use postgres::examine::{Examined, examine, rebuild_records};
 pub use postgres::inspect::guest::{ConnectionLimit, Fullness, GuestInspection, inspect_as_guest};
 pub use postgres::inspect::{Inspection, inspect};
 pub use postgres::schema::Flaw;
-pub(crate) use postgres::schema::MEND;
 #[cfg(feature = "testing")]
 pub use postgres::sole::SILENCE_MAX;
 pub use reserve::Reserve;

@@ -1,13 +1,18 @@
 //! What a [sole](crate::sole) worker needs of its database beyond a [`Store`]: the lock, and a look at the schema from
 //! outside. PostgreSQL implements it, and so does the simulation.
 
+use super::postgres::schema::ways_out_of;
 use super::{Schema, Store, StoreFuture};
-use crate::Config;
+use crate::config::{Config, SchemaName};
 
 /// The store of a sole worker. It opens once for each [appointment](Applicant::appoint).
 pub trait SoleStore: Store {
     /// Names the database for people, without the password.
     fn name(&self) -> String;
+    /// Returns the name of the schema that holds the store. A database without schemas has the default one.
+    fn schema_name(&self) -> SchemaName {
+        SchemaName::default()
+    }
     /// Connects to the database, and checks that its server may be used.
     fn applicant(&self) -> StoreFuture<'_, Box<dyn Applicant + '_>>;
     /// Changes the limit on the schema's bytes for the next [`Store::open`]. A store without a limit gets none.
@@ -47,6 +52,10 @@ pub trait Applicant: Send + Sync {
     fn try_lock(&self) -> StoreFuture<'_, (bool, Option<String>)>;
     /// Looks at the schema, which another process may be using.
     fn schema(&self) -> StoreFuture<'_, Schema>;
+    /// Tells an operator the ways out of a state of the schema that cannot be served.
+    fn ways_out(&self) -> StoreFuture<'_, String> {
+        Box::pin(async { Ok(ways_out_of(&SchemaName::default(), None)) })
+    }
     /// Returns the latest holder's note, even if it is from another run of the server or from another database.
     fn last_note(&self) -> StoreFuture<'_, Option<String>>;
     /// Like [`SoleStore::post_loss`], whichever process holds the lock.

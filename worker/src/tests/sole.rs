@@ -66,7 +66,7 @@ impl Process {
     async fn why_unready(&mut self) -> String {
         loop {
             let why = self.why_waiting().await.to_string();
-            if why.contains(crate::store::MEND) {
+            if why.contains("To begin without data") {
                 return why;
             }
         }
@@ -412,7 +412,7 @@ async fn damage_stops_the_process_and_nothing_is_rebuilt() {
     let error = process.sole.stop(life).await.unwrap_err().to_string();
     assert!(error.contains("Restore the database"), "{error}");
 
-    assert!(matches!(Process::new(&database).try_to_live().await, Err(RunError::Damaged(_))));
+    assert!(matches!(Process::new(&database).try_to_live().await, Err(RunError::Damaged { .. })));
     let untouched =
         "SELECT FROM tercet.journal WHERE checksum = 17 AND NOT EXISTS (SELECT FROM tercet.set_aside)";
     assert!(!client.query(untouched, &[]).await.unwrap().is_empty());

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::time::sleep;
-use tokio_postgres::Client;
 
 use super::super::{Disk, Reserve, StoreError};
+use super::client::Client;
 use super::connect::{Target, connect_within, within};
 use super::disk::{self, NEAR_INTERVAL};
 use super::monitor::Monitor;

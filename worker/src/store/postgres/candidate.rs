@@ -11,10 +11,11 @@ use tokio_postgres::Row;
 use super::super::{Login, RingRegister, StoreError};
 use super::columns::unsigned;
 use super::connect::{SILENCE_MAX, within};
+use super::locks::LockKeys;
 use super::notice::{self, Topic};
 use super::polls::Polls;
 use super::schema::{self, Finding, Flaw, State};
-use super::{Control, PostgresStore, checks, earlier, open, seal, stranger, triggers};
+use super::{Control, PostgresStore, checks, claim, earlier, open, seal, stranger, triggers};
 
 /// The condition that the schema has the table of notices.
 const HAS_NOTICES: &str = "to_regclass('tercet.notice') IS NOT NULL";
@@ -65,6 +66,7 @@ impl PostgresStore {
         let control = self.connect().await?;
         stranger::check_rights(&control.client).await?;
         checks::server(&control.client, SILENCE_MAX).await?;
+        claim::check(&control.client, SILENCE_MAX).await?;
         checks::publications(&control.client, SILENCE_MAX).await?;
         let tables = format!("SELECT {HAS_NOTICES}, to_regclass('tercet.identity') IS NOT NULL");
         let tables = within(SILENCE_MAX, control.client.query_one(&tables, &[])).await?;
@@ -143,9 +145,8 @@ impl Candidate {
     /// Returns whether this connection has got the lock, and the latest holder's note.
     pub(crate) async fn try_lock(&self) -> Result<(bool, Option<String>), StoreError> {
         let note = self.note(Topic::Holder.message());
-        let row = self
-            .ask(&format!("SELECT pg_try_advisory_lock({}), {note}, {HAS_NOTICES}", open::LOCK_KEY))
-            .await?;
+        let key = LockKeys::of(self.control.client.schema()).worker;
+        let row = self.ask(&format!("SELECT pg_try_advisory_lock({key}), {note}, {HAS_NOTICES}")).await?;
         self.has_notices.store(row.get(2), Ordering::Relaxed);
         Ok((row.get(0), row.get(1)))
     }
@@ -170,6 +171,11 @@ impl Candidate {
             State::Unfit(flaw) => Ok(Schema::Unfit(flaw)),
             State::Whole => self.store(version >= seal::VERSION).await,
         }
+    }
+
+    /// Returns the ways out of a state of the schema that cannot be served.
+    pub(crate) async fn ways_out(&self) -> Result<String, StoreError> {
+        schema::ways_out(&self.control.client, SILENCE_MAX).await
     }
 
     /// Reads the position of a whole store.

@@ -3,14 +3,13 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use tokio_postgres::Client;
-
 use super::super::StoreError;
 use super::super::codec::FORMAT_VERSION;
+use super::client::Client;
 use super::connect::{Target, connect_within, first_text, within};
 use super::server::Server;
 use super::service::Service;
-use super::{history, migrate, records};
+use super::{claim, history, migrate, records};
 use crate::Config;
 
 const SERVER_VERSION_MIN: i32 = 130_000;
@@ -123,6 +122,7 @@ pub(super) async fn database(
     timeout: Duration,
 ) -> Result<(), StoreError> {
     server(client, timeout).await?;
+    claim::check(client, timeout).await?;
     publications(client, timeout).await?;
     schema(client, owner, timeout).await
 }
@@ -146,7 +146,8 @@ pub(super) async fn publications(client: &Client, timeout: Duration) -> Result<(
            AND current_setting('tercet.allow_publication', true) IS DISTINCT FROM 'on' ORDER BY 1 LIMIT 1"
     );
     let Some(found) = within(timeout, client.query_opt(&covering, &[])).await? else { return Ok(()) };
-    let scope = if found.get(2) { "ALL TABLES" } else { "TABLES IN SCHEMA tercet" };
+    let scope =
+        if found.get(2) { "ALL TABLES".to_owned() } else { format!("TABLES IN SCHEMA {}", client.schema()) };
     let (publication, database): (&str, &str) = (found.get(0), found.get(1));
     refuse(format!(
         "the publication {publication} is FOR {scope}, so the tables that Tercet has to create would stop the \
@@ -207,9 +208,10 @@ pub(super) async fn schema(client: &Client, owner: &DataOwner, timeout: Duration
     let state = within(timeout, client.query_one(STATE, &[])).await?;
     let (may_have_schema, has_tables): (bool, bool) = (state.get(0), state.get(1));
     if !may_have_schema {
-        return Err(StoreError::Refused(
-            "the role may not create a schema: make it the owner of the database".to_owned(),
-        ));
+        return Err(StoreError::Refused(format!(
+            "the role may not create a schema: make it the owner of the database, or of an empty schema {}",
+            client.schema()
+        )));
     }
     if !has_tables {
         return Ok(());
@@ -245,8 +247,10 @@ pub(super) async fn is_own(
         return Ok(true);
     }
     Err(StoreError::Refused(format!(
-        "the database belongs to worker `{worker}` of cluster `{cluster}` (format version {format}), \
+        "the schema {} belongs to worker `{worker}` of cluster `{cluster}` (format version {format}), \
          this is worker `{}` of cluster `{}` (format version {FORMAT_VERSION})",
-        owner.worker_id, owner.cluster_id
+        client.schema(),
+        owner.worker_id,
+        owner.cluster_id
     )))
 }

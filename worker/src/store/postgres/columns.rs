@@ -131,7 +131,7 @@ pub(super) fn check_index(stored: &Stored) -> Result<(), StoreError> {
 }
 
 pub(super) fn wrong_index() -> StoreError {
-    StoreError::Broken("the index of tercet.entry disagrees with its rows".into())
+    StoreError::Broken("the index of the table `entry` disagrees with its rows".into())
 }
 
 /// The columns of a whole row, in the order that [`row_at`] expects. `e` is the entry.

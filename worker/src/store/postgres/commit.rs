@@ -15,14 +15,15 @@ use std::sync::LazyLock;
 use std::time::Instant;
 
 use tercet_common::Ballot;
+use tokio_postgres::Statement;
 use tokio_postgres::types::ToSql;
-use tokio_postgres::{Statement, ToStatement};
 
 use super::super::codec::{encode_places, encode_rows};
 use super::super::journal_state::Seen;
 use super::super::memtable::REDO_DISK_BYTES;
 use super::super::{CommitBatch, CommitOutcome, RowAddress, RowOutcome, StoreError, Write};
 use super::checks::HAS_DURABLE_STORAGE;
+use super::client::AsSql;
 use super::columns::{
     HEADER_CHECKSUM, HashColumn, PartitionColumns, RowColumns, ballot_at, ballot_numbers, flushed,
     has_damaged_header,
@@ -353,7 +354,7 @@ pub(super) async fn execute(
 pub(super) async fn execute_or_reopen(
     session: &Session,
     client: Client,
-    statement: &(impl ToStatement + ?Sized),
+    statement: &(impl AsSql + ?Sized),
     params: &[&(dyn ToSql + Sync)],
 ) -> Result<(u64, Client), StoreError> {
     let answer = committing(session, pin!(client.execute(statement, params))).await;

@@ -8,19 +8,20 @@ use futures_util::future::OptionFuture;
 use metrics::Gauge;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio_postgres::{AsyncMessage, Client, Error, SimpleQueryMessage};
+use tokio_postgres::{AsyncMessage, Error, SimpleQueryMessage};
 
 use super::super::StoreError;
 use super::REPAIRS_MAX;
+use super::client::Client;
 use super::conninfo::{
     Conninfo, Environment, KEEPALIVE_IDLE_SECS, KEEPALIVE_INTERVAL_SECS, KEEPALIVE_RETRIES,
 };
 use super::dial::{Connection, Dialer};
 use super::error::statement_error;
-use crate::Config;
+use super::stranger;
+use crate::config::{Config, SchemaName};
 
-/// The first word of the `application_name` of every worker's connection, which is usually
-/// `tercet <instance> <worker id>`.
+/// The first word of the `application_name` of every worker's connection.
 const APPLICATION: &str = "tercet";
 /// Connections for journal checkpoints, purges, the redo log and repairs, so that commits never wait for one.
 const BACKGROUND_WRITERS: usize = 3 + REPAIRS_MAX;
@@ -73,6 +74,7 @@ const COMPRESS_LOG: &str = "DO $$ BEGIN SET wal_compression = lz4; EXCEPTION WHE
 #[derive(Clone)]
 pub(super) struct Target {
     pub(super) dialer: Arc<Dialer>,
+    pub(super) schema: SchemaName,
     application_name: String,
     /// The path at which the worker sees PostgreSQL's data directory, if it is configured: see
     /// [`Config::postgres_data`].
@@ -105,9 +107,16 @@ impl Target {
         let dialer = Dialer::new(config, environment, config.statement_timeout + TIMEOUT_MARGIN).map_err(
             |reason| StoreError::Refused(format!("the database's address cannot be used: {reason}")),
         )?;
+        stranger::check_schemas(&dialer.conninfo, &config.schema)?;
+        // A worker of the default schema ends every other connection that has a name of the first form.
+        let application_name = match config.schema.is_default() {
+            true => format!("{instance} {}", config.id),
+            false => format!("{instance}: {} in {}", config.id, config.schema),
+        };
         Ok(Self {
             dialer: Arc::new(dialer),
-            application_name: format!("{instance} {}", config.id),
+            schema: config.schema.clone(),
+            application_name,
             data: config.postgres_data.clone(),
             instance,
             statement_timeout: config.statement_timeout,
@@ -124,7 +133,7 @@ impl Target {
     pub(super) fn make_sole(&mut self, bytes_max: Option<u64>) {
         (self.is_sole, self.bytes_max) = (true, bytes_max);
         // A successor ends every connection with a worker's usual name. It must not take a standby's for one.
-        self.application_name = format!("{}: serve", self.instance);
+        self.application_name = format!("{}{}", self.instance, sole_suffix(&self.schema));
         (self.writers, self.readers) = (SOLE_WRITERS, SOLE_READERS);
     }
 
@@ -148,6 +157,17 @@ impl Target {
     pub(super) fn timeout(&self) -> Duration {
         self.statement_timeout + TIMEOUT_MARGIN
     }
+}
+
+/// Returns what follows the [instance](Target::instance) in the `application_name` of a sole worker.
+fn sole_suffix(schema: &SchemaName) -> String {
+    if schema.is_default() { ": serve".to_owned() } else { format!(": serve in {schema}") }
+}
+
+/// Returns the regular expression for the `application_name` of any sole worker of this schema. PostgreSQL's limit on
+/// that name leaves 40 bytes for the suffix.
+pub(super) fn sole_names(schema: &SchemaName) -> String {
+    format!("^{APPLICATION} [0-9a-f]{{16}}{:.40}$", sole_suffix(schema))
 }
 
 /// A shared flag that says that the store's session has been lost and may no longer be used. It is never cleared:
@@ -263,6 +283,7 @@ pub(super) async fn connect_within(
         error => error,
     })?;
     let connection = Box::pin(until_lost(connection, target.session.clone()));
+    let client = Client::new(client, target.schema.clone());
     Ok((client, tokio::spawn(async move { ended(connection.await.err()) })))
 }
 

@@ -4,10 +4,11 @@
 use std::time::{Duration, Instant};
 
 use tercet_common::{PartitionId, Promise, Term};
+use tokio_postgres::Statement;
 use tokio_postgres::types::ToSql;
-use tokio_postgres::{Client, Statement};
 
 use super::super::{RingRegister, StoreError};
+use super::client::Client;
 use super::columns::{PartitionColumns, signed};
 use super::commit::{Failure, Part, committing, together};
 use super::connect::within;

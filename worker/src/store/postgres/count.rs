@@ -14,12 +14,13 @@ use std::time::Duration;
 
 use tercet_common::{Database, Databases, KeyHash, PARTITIONS, PartitionId, RowId, UnixMillis};
 use tokio::sync::{Mutex, Notify};
-use tokio_postgres::{Client, SimpleQueryMessage};
+use tokio_postgres::SimpleQueryMessage;
 
 use super::super::memo::{Sums, Tally};
 use super::super::size::size;
 use super::super::{KeyCount, KeyCounts, StoreError};
 use super::Session;
+use super::client::Client;
 use super::columns::{HashColumn, database_at, partition_id, smallint, unsigned};
 use super::connect::{first_text, within};
 use super::pool::Readers;

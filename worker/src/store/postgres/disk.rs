@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::sys::statvfs::statvfs;
-use tokio_postgres::Client;
 
 use super::super::{Disk, StoreError};
+use super::client::Client;
 use super::connect::{Target, within};
 
 /// How often the free space is read while little is left.

@@ -5,15 +5,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use tercet_common::body::PIECE_BYTES;
 use tercet_common::{Body, Piece};
-use tokio_postgres::Client;
 use tokio_postgres::types::ToSql;
 
 use super::super::{PieceOf, RowAddress, StoreError};
 use super::bodies::{id_column, id_of};
+use super::client::Client;
 use super::columns::{HashColumn, RowColumns, signed, smallint};
 use super::connect::within;
 use super::migrate::event_triggers_path;
 use super::pool::Readers;
+use crate::config::SchemaName;
 
 /// Reads from a large value of format 1, which lies inside its row: `$3` incarnation and `$4` seq of its ballot, `$5`
 /// its length, `$6` the first byte, from 1, and `$7` how many.
@@ -53,12 +54,17 @@ const FILE: &str = "SELECT f.root FROM (SELECT body AS root, \
 pub(super) const IS_KNOWN_COPY: &str = "coalesce(substring(obj_description(to_regclass('tercet.proof_pkey'), 'pg_class') \
      FROM '^[0-9]+(?=/)') <> d.oid::text, false)";
 
-/// The condition that a row of `pg_stat_activity` is a connection of a worker of release 0.7 or earlier, which takes no
-/// lock to mark it. Such a connection has a worker's name or, if a pooler has replaced that, is writing the journal.
-/// It may outlive its process, and must not commit after an upgraded worker has read the database.
-pub(super) const IS_UNMARKED_WORKER: &str = "application_name ~ '^tercet [0-9a-f]{16} ' \
-     OR usename = current_user AND pid IN (SELECT pid FROM pg_locks \
-       WHERE relation = to_regclass('tercet.journal') AND mode = 'RowExclusiveLock')";
+/// Returns the condition that a row of `pg_stat_activity` is a connection of a worker of release 0.7 or earlier, which
+/// takes no lock to mark it. Such a connection has a worker's name or, if a pooler has replaced that, is writing the
+/// journal. It may outlive its process, and must not commit after an upgraded worker has read the database.
+///
+/// Those releases knew only the default schema, whose workers still have such names. So no other store may end them.
+pub(super) fn is_unmarked_worker(schema: &SchemaName) -> &'static str {
+    const IN_DEFAULT_SCHEMA: &str = "application_name ~ '^tercet [0-9a-f]{16} ' \
+         OR usename = current_user AND pid IN (SELECT pid FROM pg_locks \
+           WHERE relation = to_regclass('tercet.journal') AND mode = 'RowExclusiveLock')";
+    if schema.is_default() { IN_DEFAULT_SCHEMA } else { "false" }
+}
 
 /// The statement that deletes those of the given rows that have no header checksum. Such a row is from before release
 /// 0.4, and so older than any logged row that has a checksum, whatever ballot it claims.

@@ -7,15 +7,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tercet_common::{PartitionId, UnixMillis, WorkerId};
-use tokio_postgres::Client;
 
 use super::super::{Loaded, Store, StoreError};
 use super::checks::{self, DataOwner};
+use super::client::Client;
 use super::connect::{Role, set_up, within};
 use super::conninfo::Conninfo;
 use super::polls::Polls;
 use super::schema::{self, State};
-use super::{Control, Opened, PostgresStore, Session, digest, open, redo};
+use super::{Control, Opened, PostgresStore, Session, claim, digest, open, redo};
 use crate::Config;
 
 /// The oldest schema version that can be examined. It is that of release 0.4, which has every column that is read.
@@ -42,10 +42,11 @@ pub async fn examine(config: &Config) -> Result<Option<Examined>, StoreError> {
     let timeout = store.target.timeout();
     let Control { client, driver, lost } = store.connect().await?;
     open::lock(&client, &store.target).await?;
+    claim::check(&client, timeout).await?;
     match schema::inspect(&client, &Polls::default(), timeout).await?.state {
         State::Whole => {}
         State::Vacant => return Ok(None),
-        State::Unfit(flaw) => return Err(flaw.in_cluster()),
+        State::Unfit(flaw) => return Err(flaw.in_cluster(&client, timeout).await),
     }
     let Some(owner) = owner(&client, timeout).await? else { return Ok(None) };
     checks::database(&client, &owner, timeout).await?;

@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use tercet_common::UnixMillis;
 use tercet_common::time::uptime;
-use tokio_postgres::{Client, Row, Statement};
+use tokio_postgres::{Row, Statement};
 
 use super::super::StoreError;
 use super::Session;
+use super::client::Client;
 use super::connect::{SILENCE_MAX, within};
 
 /// How often an idle worker asks, which keeps its connection from being ended for silence.

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-use tokio_postgres::{Client, Row};
+use tokio_postgres::Row;
 
 use super::super::StoreError;
+use super::client::Client;
 use super::connect::within;
 use super::migrate::migrations;
 
@@ -73,7 +74,7 @@ pub(super) async fn check(client: &Client, timeout: Duration) -> Result<(), Stor
     if within(timeout, client.query(&dates, &[])).await?.iter().all(is_intact) {
         return Ok(());
     }
-    Err(StoreError::Broken("tercet.schema_history does not match the schema".into()))
+    Err(StoreError::Broken(format!("{}.schema_history does not match the schema", client.schema()).into()))
 }
 
 /// Adds the rows that the history lacks, as after a dump of only the schema.

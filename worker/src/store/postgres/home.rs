@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use tercet_common::home::{Address, Home};
-use tokio_postgres::{Client, Error};
+use tokio_postgres::Error;
 
+use super::client::Client;
 use super::conninfo::Endpoint;
 use super::earlier::IS_KNOWN_COPY;
 use super::server::{hash, system_identifier};

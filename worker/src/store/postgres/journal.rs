@@ -148,7 +148,7 @@ pub(super) fn check(stored: &Stored, at: usize) -> Result<Vec<Advance>, StoreErr
     match (sum, stored.get::<_, Option<i64>>(at + 4)) {
         (Ok(sum), Some(expected)) if sum == expected => decode_advances(advances),
         (Ok(_), None) => decode_places(places).and(decode_advances(advances)),
-        _ => Err(StoreError::Broken("a row of tercet.journal fails its checksum".into())),
+        _ => Err(StoreError::Broken("a row of the table `journal` fails its checksum".into())),
     }
 }
 

@@ -4,13 +4,14 @@
 use std::time::Duration;
 
 use refinery::Migration;
-use tokio_postgres::Client;
 
 use super::super::StoreError;
+use super::client::Client;
 use super::connect::within;
 use super::error::statement_error;
-use super::history;
-use super::schema::MEND;
+use super::locks::LockKeys;
+use super::{history, schema};
+use crate::config::SchemaName;
 
 pub(super) mod embedded {
     refinery::embed_migrations!("migrations");
@@ -58,14 +59,14 @@ pub(super) fn too_new(version: i32) -> StoreError {
 pub(super) async fn migrate(client: &Client, timeout: Duration) -> Result<(), StoreError> {
     let version = match history::version(client, timeout).await? {
         None => return create(client, timeout).await,
-        Some(0) => return Err(StoreError::Refused(format!("the schema does not say its version. {MEND}"))),
+        Some(0) => return Err(schema::refusal(client, "the schema does not say its version", timeout).await),
         Some(version) if version > latest_version() => return Err(too_new(version)),
         Some(version) => version,
     };
     history::complete(client, timeout).await?;
     for migration in migrations().iter().filter(|migration| migration.version() > version) {
         tracing::info!(version = migration.version(), "migrating the schema");
-        apply(client, &statements(migration)).await?;
+        apply(client, &statements(migration, client.schema())).await?;
     }
     Ok(())
 }
@@ -77,15 +78,15 @@ async fn create(client: &Client, timeout: Duration) -> Result<(), StoreError> {
     let lacks_schema: bool = within(timeout, client.query_one(LACKS_SCHEMA, &[])).await?.get(0);
     let mut all = Vec::from_iter(lacks_schema.then(|| "CREATE SCHEMA tercet".to_owned()));
     all.push(history::CREATE.to_owned());
-    all.extend(migrations().iter().map(statements));
+    all.extend(migrations().iter().map(|migration| statements(migration, client.schema())));
     apply(client, &all.join(";\n")).await
 }
 
 /// Returns the statements that apply a migration and record it.
 ///
 /// A released migration cannot change, since databases record its checksum. So two of them are corrected here, in ways
-/// that later migrations make good for every database.
-fn statements(migration: &Migration) -> String {
+/// that later migrations make good for every database. A function that takes the worker's lock gets the key of `schema`.
+fn statements(migration: &Migration, schema: &SchemaName) -> String {
     let sql = migration.sql().expect("an embedded migration has its text");
     let sql = match migration.version() {
         // It updates a new table without a key, which PostgreSQL refuses if a publication covers all tables.
@@ -94,6 +95,7 @@ fn statements(migration: &Migration) -> String {
         18 => sql.replacen(" SET search_path = pg_catalog", "", 1),
         _ => sql.to_owned(),
     };
+    let sql = sql.replace(&LockKeys::DEFAULT.worker_literal(), &LockKeys::of(schema).worker_literal());
     format!("{sql};\n{}", history::record(migration))
 }
 

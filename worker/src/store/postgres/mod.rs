@@ -19,6 +19,8 @@ mod bulk;
 pub(super) mod candidate;
 mod change;
 mod checks;
+mod claim;
+mod client;
 mod columns;
 mod commit;
 mod conflict;
@@ -43,6 +45,7 @@ mod journal;
 mod leftovers;
 mod limit;
 mod list;
+mod locks;
 mod maintain;
 mod metrics;
 mod migrate;
@@ -91,10 +94,10 @@ use tercet_common::{Body, KeyHash, PartitionId, Piece, Promise, Row, UnixMillis}
 use tercet_monitoring::symptom::Symptom;
 use tercet_scheduler::Scheduler;
 use tokio::task::JoinHandle;
-use tokio_postgres::Client;
 
 use self::bulk::{Bulk, ESSENTIAL};
 use self::checks::DataOwner;
+use self::client::Client;
 use self::connect::{Lost, Role, Target, connect_within, set_up, within};
 use self::control::ControlStatements;
 use self::count::KeyCounters;
@@ -380,7 +383,7 @@ impl PostgresStore {
         } else if found.is_requested {
             schema::withdraw_request(&control, timeout).await;
         }
-        if found.state != State::Vacant && found.version < seal::VERSION {
+        if found.state != State::Vacant && found.version < seal::VERSION && target.schema.is_default() {
             self.has_earlier_standbys.store(true, Ordering::Relaxed);
         }
         if is_broken {
@@ -420,7 +423,9 @@ impl PostgresStore {
             State::Whole => Ok(found),
             State::Vacant if !self.expects_store.load(Ordering::Relaxed) => Ok(found),
             State::Unfit(Flaw::Emptied(_)) if is_broken => Ok(found),
-            State::Unfit(flaw) if !self.target.is_sole => Err(flaw.in_cluster()),
+            State::Unfit(flaw) if !self.target.is_sole => {
+                Err(flaw.in_cluster(control, self.target.timeout()).await)
+            }
             // A sole worker has judged the schema when it got the lock, and will do so again.
             State::Vacant | State::Unfit(_) => Err(StoreError::Unreachable(TABLES_CHANGED.into())),
         }

@@ -4,9 +4,8 @@
 
 use std::time::Duration;
 
-use tokio_postgres::Client;
-
 use super::super::StoreError;
+use super::client::Client;
 use super::connect::within;
 use super::fence::is_not_replaced;
 

@@ -12,23 +12,20 @@ use std::time::Duration;
 use futures_util::{TryStreamExt, pin_mut};
 use tercet_common::{Epoch, Incarnation, KeyHash, PARTITIONS, Term};
 use tokio::time::{Instant, sleep};
+use tokio_postgres::Row;
 use tokio_postgres::types::ToSql;
-use tokio_postgres::{Client, Row};
 
 use super::super::codec::{FORMAT_VERSION, decode_clock};
 use super::super::journal_state::{JournalState, Seen};
 use super::super::{Identity, Loaded, PartitionRecord, RingRegister, StoreError};
 use super::checks::DataOwner;
+use super::client::Client;
 use super::columns::{HashColumn, ballot_at, place_at, promise_at, unsigned};
 use super::connect::{Target, within};
 use super::error::statement_error;
+use super::locks::LockKeys;
 use super::{earlier, records};
 
-/// `pg_advisory_lock` key: "tercet" in ASCII.
-pub(super) const LOCK_KEY: i64 = 0x7465_7263_6574;
-/// The key of the advisory lock that all pooled connections share: "tercets". It marks them as a worker's, which
-/// neither a role nor a name can do, since applications may share the role and poolers may replace the name.
-pub(super) const POOL_LOCK_KEY: i64 = 0x74_6572_6365_7473;
 /// The interval at which a condition on the server is polled, where PostgreSQL offers no notification for it.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -43,9 +40,9 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) async fn lock(client: &Client, target: &Target) -> Result<(), StoreError> {
     let timeout = target.timeout();
     let deadline = Instant::now() + LOCK_TIMEOUT;
+    let key = LockKeys::of(client.schema()).worker;
     loop {
-        let take = client.query_one("SELECT pg_try_advisory_lock($1)", &[&LOCK_KEY]);
-        if within(timeout, take).await?.get(0) {
+        if within(timeout, client.query_one("SELECT pg_try_advisory_lock($1)", &[&key])).await?.get(0) {
             return Ok(());
         }
         let who = holder(client, target, timeout).await?.unwrap_or_default();
@@ -66,7 +63,8 @@ pub(super) async fn holder(
     const HOLDER: &str = "SELECT a.pid, a.application_name FROM pg_locks AS l JOIN pg_stat_activity AS a USING (pid) \
          WHERE l.locktype = 'advisory' AND l.granted AND l.objsubid = 1 \
          AND (l.classid::bigint << 32 | l.objid::bigint) = $1 AND a.datname = current_database()";
-    let Some(holder) = within(timeout, client.query_opt(HOLDER, &[&LOCK_KEY])).await? else {
+    let key = LockKeys::of(client.schema()).worker;
+    let Some(holder) = within(timeout, client.query_opt(HOLDER, &[&key])).await? else {
         return Ok(None);
     };
     let (pid, name): (i32, &str) = (holder.get(0), holder.get(1));
@@ -90,7 +88,7 @@ async fn end_backend(client: &Client, pid: i32, timeout: Duration) -> Result<boo
     Ok(false)
 }
 
-/// Ends every other backend of a worker in this database, and waits until they are gone, and with them their
+/// Ends every other backend of a worker of this store, and waits until they are gone, and with them their
 /// transactions. A session of another role that only has a worker's name counts if it may write.
 ///
 /// If such a backend may not be ended, the error is one that waiting can cure. Going on beside it would be unsafe,
@@ -101,11 +99,12 @@ pub(super) async fn end_other_backends(client: &Client, timeout: Duration) -> Re
          WHERE datname = current_database() AND pid <> pg_backend_pid() \
          AND coalesce(backend_type, 'client backend') = 'client backend' \
          AND (pid IN (SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND granted AND objsubid = 1 \
-             AND (classid::bigint << 32 | objid::bigint) = {POOL_LOCK_KEY}) \
+             AND (classid::bigint << 32 | objid::bigint) = {}) \
            OR ({}) AND (usename IN (current_user, session_user) \
              OR has_table_privilege(usesysid, to_regclass('tercet.journal'), 'INSERT') IS NOT FALSE)) \
          ORDER BY pid",
-        earlier::IS_UNMARKED_WORKER
+        LockKeys::of(client.schema()).pool,
+        earlier::is_unmarked_worker(client.schema())
     );
     let others = within(timeout, client.prepare(&others)).await?;
     let began = Instant::now();

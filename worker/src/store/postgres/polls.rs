@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio_postgres::{Client, Row, Statement};
+use tokio_postgres::{Row, Statement};
 
 use super::super::StoreError;
+use super::client::Client;
 use super::connect::within;
 
 /// The prepared form and the latest answer of each query, by its text. It belongs to one connection.

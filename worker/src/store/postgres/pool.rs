@@ -10,18 +10,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use deadpool::managed::{self, Manager, Object, ObjectId, PoolError, QueueMode, RecycleError, RecycleResult};
-use deadpool_postgres::ClientWrapper;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::{MutexGuard, Semaphore, SemaphorePermit};
-use tokio_postgres::types::ToSql;
-use tokio_postgres::{Client, Error, Row, Statement};
+use tokio_postgres::{Error, Row, Statement};
 
 use super::super::StoreError;
+use super::client::{Client, Params};
 use super::connect::{Lost, Role, Target, connect_within, set_up, within};
 use super::error::{REFUSED, statement_error};
+use super::locks::LockKeys;
 use super::metrics::Metrics;
-use super::open::POOL_LOCK_KEY;
 use super::server::{ANOTHER_SERVER, Server};
 use super::{REPAIRS_MAX, checks, fence};
 
@@ -38,7 +37,6 @@ const WARN_AFTER: Duration = Duration::from_mins(1);
 type Pool = managed::Pool<Connector>;
 /// A connection that goes back to its pool when it is dropped.
 pub(super) type Pooled = Object<Connector>;
-type Params<'a> = &'a [&'a (dyn ToSql + Sync)];
 
 /// The server on which the worker holds its lock, and the boot generation that it began there. Every new connection
 /// must find both unchanged.
@@ -59,11 +57,12 @@ impl Tenancy {
             return Err(StoreError::Unreachable(ANOTHER_SERVER.into()));
         }
         let check = format!(
-            "SELECT pg_advisory_lock_shared({POOL_LOCK_KEY}); \
+            "SELECT pg_advisory_lock_shared({}); \
              DO $$ DECLARE obstacle text := ({}); BEGIN \
              IF obstacle IS NULL AND (SELECT boot_generation FROM tercet.identity) IS DISTINCT FROM {} THEN \
              obstacle := 'another worker has taken this database over'; END IF; \
              IF obstacle IS NOT NULL THEN RAISE USING MESSAGE = obstacle, ERRCODE = '{REFUSED}'; END IF; END $$; {}",
+            LockKeys::of(client.schema()).pool,
             checks::obstacle(),
             self.boot_generation,
             self.binding.map_or_default(fence::Binding::statement)
@@ -78,18 +77,18 @@ pub(super) struct Connector {
     role: Role,
     tenancy: Tenancy,
     /// A connection that the other pool has given up. It is used in place of the next new one.
-    handed_over: Mutex<Option<ClientWrapper>>,
+    handed_over: Mutex<Option<Client>>,
 }
 
 impl Connector {
-    async fn connect(&self) -> Result<ClientWrapper, StoreError> {
+    async fn connect(&self) -> Result<Client, StoreError> {
         let ended = |reason: Option<Error>| {
             if let Some(error) = reason {
                 tracing::debug!(%error, "a pooled connection to the database ended");
             }
         };
         let (client, driver) = connect_within(&self.target, ended).await?;
-        Ok(ClientWrapper::new(client, driver))
+        Ok(client.into_pooled(driver))
     }
 
     /// Gives a connection the settings of this pool's role. It may have had those of the other role.
@@ -107,10 +106,10 @@ impl Connector {
 }
 
 impl Manager for Connector {
-    type Type = ClientWrapper;
+    type Type = Client;
     type Error = StoreError;
 
-    fn create(&self) -> impl Future<Output = Result<ClientWrapper, StoreError>> + Send {
+    fn create(&self) -> impl Future<Output = Result<Client, StoreError>> + Send {
         Box::pin(async {
             let handed_over = self.handed_over.lock().take();
             let client = match handed_over {
@@ -123,11 +122,7 @@ impl Manager for Connector {
         })
     }
 
-    async fn recycle(
-        &self,
-        client: &mut ClientWrapper,
-        usage: &managed::Metrics,
-    ) -> RecycleResult<StoreError> {
+    async fn recycle(&self, client: &mut Client, usage: &managed::Metrics) -> RecycleResult<StoreError> {
         let is_gone = client.is_closed()
             || usage.last_used() > TRY_AFTER_IDLE && Box::pin(client.simple_query("")).await.is_err();
         if is_gone { Err(RecycleError::message("the connection has ended")) } else { Ok(()) }
@@ -154,7 +149,7 @@ async fn retry_refused_logins(target: Target, lost: Lost) {
 /// A connection that is closed after its use, and does not go back to its pool.
 pub(super) enum Disposable {
     /// The pool may open another one in its place meanwhile.
-    Extra(ClientWrapper),
+    Extra(Client),
     /// It keeps its place in the pool, so that a sole worker stays within its number of connections. It is `None` only
     /// while it is dropped.
     Counted(Option<Pooled>),

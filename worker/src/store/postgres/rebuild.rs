@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use tercet_common::PARTITIONS;
 use tercet_common::mutants::{self, Mutant};
-use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 
 use super::super::StoreError;
+use super::client::Client;
 use super::columns::{has_damaged_header, unsigned};
 use super::connect::{Role, Target, connect_within, set_up, within};
 use super::error::{is_lack_of_space, statement_error};
@@ -111,8 +111,9 @@ pub(super) async fn rebuild(client: &Client, target: &Target) -> Result<(), Stor
     run(client, &format!("{RECOUNT}; {}; COMMIT", seal::REPLACE)).await?;
     if gives_up_identity {
         tracing::error!(
-            "this worker's identity and promises cannot be trusted, and are kept in tercet.set_aside. If most \
-             workers say so, their disks are not the cause: see docs/recovery.md#most-workers-have-set-their-records-aside"
+            "this worker's identity and promises cannot be trusted, and are kept in {}.set_aside. If most \
+             workers say so, their disks are not the cause: see docs/recovery.md#most-workers-have-set-their-records-aside",
+            target.schema
         );
     }
     tracing::warn!(damaged_tables = ?lossy, holes = holes.len(), new_identity = has_lost_promises, "rebuilt the database");

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use futures_util::{TryStreamExt, pin_mut};
-use tokio_postgres::Client;
 
 use super::super::{ScrubShare, StoreError};
+use super::client::Client;
 use super::connect::within;
 use super::pool::Readers;
 use super::{journal, redo};
@@ -37,8 +37,9 @@ pub(super) async fn check_definitions(client: &Client, timeout: Duration) -> Res
         );
         if within(timeout, client.query_opt(&sql, &[])).await?.is_none() {
             return Err(StoreError::Refused(format!(
-                "the database must not be used: the columns of tercet.{table} or the function tercet.checksum_of \
-                 have been changed. Undo that"
+                "the database must not be used: the columns of {schema}.{table} or the function {schema}.checksum_of \
+                 have been changed. Undo that",
+                schema = client.schema()
             )));
         }
     }
@@ -69,7 +70,7 @@ pub(super) async fn damaged(
         _ => ("0", "tableoid = 0"),
     };
     let sql = format!("SELECT {columns}, ctid::text FROM tercet.{table} AS t WHERE {among} AND ({suspect})");
-    let rows = within(timeout, client.query_raw(&sql, std::iter::empty::<i64>())).await?;
+    let rows = within(timeout, client.query_raw(&sql, [])).await?;
     pin_mut!(rows);
     let mut damaged = Vec::new();
     while let Some(row) = within(timeout, rows.try_next()).await? {
@@ -90,7 +91,9 @@ pub(super) async fn check(
 ) -> Result<(), StoreError> {
     match damaged(client, table, among, timeout).await?.len() {
         0 => Ok(()),
-        rows => Err(StoreError::Broken(format!("{rows} rows of tercet.{table} fail their checksums").into())),
+        rows => Err(StoreError::Broken(
+            format!("{rows} rows of {}.{table} fail their checksums", client.schema()).into(),
+        )),
     }
 }
 

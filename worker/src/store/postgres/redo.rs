@@ -24,12 +24,13 @@ use smart_default::SmartDefault;
 use tercet_common::{Ballot, Checksum, PARTITIONS, PartitionId, Row};
 use tercet_scheduler::{Backlog, Job};
 use tokio::sync::{MutexGuard, Notify, RwLock, RwLockReadGuard, oneshot};
+use tokio_postgres::Statement;
 use tokio_postgres::types::ToSql;
-use tokio_postgres::{Client, Statement};
 
 use super::super::codec::decode_rows;
 use super::super::memtable::{Batch, Memtable, parts};
 use super::super::{RowAddress, RowOutcome, StoreError, place_of};
+use super::client::Client;
 use super::columns::{HashColumn, RowColumns, checksum_column, signed, unsigned};
 use super::commit::{UPSERT_ROWS, execute_or_reopen, outcomes};
 use super::connect::within;
@@ -372,7 +373,7 @@ pub(super) fn check(stored: &tokio_postgres::Row) -> Result<Vec<Row>, StoreError
         .get::<_, Option<i64>>(2)
         .is_some_and(|expected| expected != checksum(stored.get(0), stored.get(1)))
     {
-        return Err(StoreError::Broken("a row of tercet.redo fails its checksum".into()));
+        return Err(StoreError::Broken("a row of the table `redo` fails its checksum".into()));
     }
     decode_rows(stored.get(1))
 }
@@ -386,7 +387,7 @@ pub(super) async fn read(
     debug_assert_eq!(applied.len(), usize::from(PARTITIONS));
     const LOG: &str = "SELECT seq, rows, checksum FROM tercet.redo ORDER BY seq";
     let (mut memtable, now) = (Memtable::default(), Instant::now());
-    let log = within(timeout, client.query_raw(LOG, std::iter::empty::<i64>())).await?;
+    let log = within(timeout, client.query_raw(LOG, [])).await?;
     pin_mut!(log);
     while let Some(stored) = within(timeout, log.try_next()).await? {
         let (seq, bytes): (i64, &[u8]) = (stored.get(0), stored.get(1));

@@ -5,15 +5,15 @@
 
 use std::time::Duration;
 
-use tokio_postgres::Client;
-
 use super::super::StoreError;
+use super::client::Client;
 use super::connect::within;
+use super::locks::LockKeys;
 use super::migrate::event_triggers_path;
-use super::open::{LOCK_KEY, POOL_LOCK_KEY};
 use super::polls::Polls;
 use super::rebuild::RESTORE_MISSING_ROWS;
-use super::{history, notice, records, seal};
+use super::{claim, history, notice, records, seal};
+use crate::config::SchemaName;
 
 /// The comment on the schema with which an operator lets a running process begin an empty store. It counts once, and
 /// only while the schema is vacant.
@@ -35,37 +35,77 @@ pub(super) enum State {
 }
 
 /// The reason why the rows in a schema cannot be served as they are.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Flaw {
     /// Tables or their keys are missing, or another session is loading rows.
-    #[error("a restore of the schema tercet has not finished, or some of its tables were dropped. {MEND}")]
     Unfinished,
     /// These tables have lost their rows, or a restore has yet to bring them.
-    #[error("somebody has emptied tercet.{}, or a restore has not finished. {MEND}", .0.join(", tercet."))]
     Emptied(Vec<String>),
     /// The tables have rows of two stores, or of two times of one store.
-    #[error("a dump was loaded into the schema tercet while that held a store, so the two are mixed. {MEND}")]
     Mixed,
 }
 
 impl Flaw {
+    /// Says what is wrong with the store in `schema`.
+    pub(crate) fn describe(&self, schema: &SchemaName) -> String {
+        match self {
+            Self::Unfinished => {
+                format!(
+                    "a restore of the schema {schema} has not finished, or some of its tables were dropped"
+                )
+            }
+            Self::Emptied(tables) => format!("{}, or a restore has not finished", emptied(schema, tables)),
+            Self::Mixed => {
+                format!(
+                    "a dump was loaded into the schema {schema} while that held a store, so the two are mixed"
+                )
+            }
+        }
+    }
+
     /// Returns the error of a cluster's worker. It rebuilds tables that were emptied, since the other copies can refill
     /// them.
-    pub(super) fn in_cluster(&self) -> StoreError {
+    pub(super) async fn in_cluster(&self, client: &Client, timeout: Duration) -> StoreError {
         match self {
-            Self::Emptied(tables) => {
-                StoreError::Broken(format!("somebody has emptied tercet.{}", tables.join(", tercet.")).into())
-            }
-            Self::Unfinished | Self::Mixed => StoreError::Refused(self.to_string()),
+            Self::Emptied(tables) => StoreError::Broken(emptied(client.schema(), tables).into()),
+            Self::Unfinished | Self::Mixed => refusal(client, &self.describe(client.schema()), timeout).await,
         }
     }
 }
 
-/// The two ways out of every state that cannot be served.
-pub(crate) const MEND: &str = "To restore it, create the schema if it is gone, and run \
-    `pg_restore --clean --if-exists --schema=tercet --dbname=URL DUMP`. \
-    To begin without data, run `DROP SCHEMA IF EXISTS tercet CASCADE; CREATE SCHEMA tercet; \
-    COMMENT ON SCHEMA tercet IS 'begin afresh'` as Tercet's role";
+fn emptied(schema: &SchemaName, tables: &[String]) -> String {
+    let tables = Vec::from_iter(tables.iter().map(|table| format!("{schema}.{table}")));
+    format!("somebody has emptied {}", tables.join(", "))
+}
+
+/// Returns the error that refuses the schema for this `cause`, and names the ways out.
+pub(super) async fn refusal(client: &Client, cause: &str, timeout: Duration) -> StoreError {
+    match ways_out(client, timeout).await {
+        Ok(ways_out) => StoreError::Refused(format!("{cause}. {ways_out}")),
+        Err(error) => error,
+    }
+}
+
+/// Returns the two ways out of every state that cannot be served.
+pub(super) async fn ways_out(client: &Client, timeout: Duration) -> Result<String, StoreError> {
+    let foreign_object = claim::foreign_object(client, timeout).await?;
+    Ok(ways_out_of(client.schema(), foreign_object.as_deref()))
+}
+
+/// Words the [`ways_out`]. Nobody is told to drop a schema while it holds an object that is not Tercet's.
+pub(crate) fn ways_out_of(schema: &SchemaName, foreign_object: Option<&str>) -> String {
+    let afresh = match foreign_object {
+        Some(object) => format!("first move {object} out of the schema, since it is not Tercet's"),
+        None => format!(
+            "run `DROP SCHEMA IF EXISTS {schema} CASCADE; CREATE SCHEMA {schema}; \
+             COMMENT ON SCHEMA {schema} IS '{REQUEST}'` as Tercet's role"
+        ),
+    };
+    format!(
+        "To restore it, create the schema if it is gone, and run \
+         `pg_restore --clean --if-exists --schema={schema} --dbname=URL DUMP`. To begin without data, {afresh}"
+    )
+}
 
 pub(super) struct Finding {
     pub(super) state: State,
@@ -94,14 +134,15 @@ fn catalog() -> String {
 }
 
 /// Returns the query for whether a session other than a worker's is writing to a table. Its rows may not be visible yet.
-fn is_being_loaded() -> String {
+fn is_being_loaded(schema: &SchemaName) -> String {
+    let LockKeys { worker, pool } = LockKeys::of(schema);
     format!(
         "WITH locks AS (SELECT * FROM pg_locks \
            WHERE database = (SELECT oid FROM pg_database WHERE datname = current_database())) \
          SELECT EXISTS (SELECT FROM locks AS l JOIN pg_class AS c ON c.oid = l.relation \
            WHERE c.relnamespace = to_regnamespace('tercet') AND c.relkind = 'r' AND l.mode = 'RowExclusiveLock' \
              AND NOT EXISTS (SELECT FROM locks WHERE pid = l.pid AND locktype = 'advisory' \
-               AND (classid::bigint << 32 | objid::bigint) IN ({LOCK_KEY}, {POOL_LOCK_KEY})))"
+               AND (classid::bigint << 32 | objid::bigint) IN ({worker}, {pool})))"
     )
 }
 
@@ -150,7 +191,7 @@ pub(super) async fn inspect(
         (true, false) => State::Unfit(Flaw::Emptied(vec!["schema_history".to_owned()])),
     };
     let is_in_use = state == State::Whole && is_sealed && rows.get("is_original");
-    if !is_in_use && ask(&is_being_loaded()).await?.get(0) {
+    if !is_in_use && ask(&is_being_loaded(client.schema())).await?.get(0) {
         return found(State::Unfit(Flaw::Unfinished), version);
     }
     found(state, version)
@@ -182,6 +223,7 @@ pub(super) async fn begin(client: &Client, is_requested: bool, timeout: Duration
 /// would count in the middle of the next restore. A role that may not remove it can still serve the store.
 pub(super) async fn withdraw_request(client: &Client, timeout: Duration) {
     if let Err(error) = within(timeout, client.batch_execute(REMOVE_REQUEST)).await {
-        tracing::warn!(%error, "the schema tercet holds a store, so remove its comment '{REQUEST}'");
+        let schema = client.schema();
+        tracing::warn!(%error, "the schema {schema} holds a store, so remove its comment '{REQUEST}'");
     }
 }

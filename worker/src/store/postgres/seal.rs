@@ -7,9 +7,10 @@
 
 use std::time::Duration;
 
-use tokio_postgres::{Client, Row};
+use tokio_postgres::Row;
 
 use super::super::StoreError;
+use super::client::Client;
 use super::connect::within;
 use super::rebuild::{RECOUNT, TIMEOUT};
 use super::schema::Flaw;

@@ -3,8 +3,9 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use tokio_postgres::{Client, Error};
+use tokio_postgres::Error;
 
+use super::client::Client;
 use super::error::is_clean_abort;
 
 pub(super) const ANOTHER_SERVER: &str = "a new connection has reached another server than the worker's own";

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use tokio_postgres::Client;
-
 use super::super::StoreError;
+use super::client::Client;
 use super::connect::first_text;
 use super::conninfo::Endpoint;
 

@@ -5,9 +5,8 @@
 
 use std::time::Duration;
 
-use tokio_postgres::Client;
-
 use super::super::StoreError;
+use super::client::Client;
 use super::connect::within;
 
 /// The number of the rebuild that runs in this transaction.

@@ -3,7 +3,7 @@
 use super::super::{Applicant, Login, Schema, SoleStore, StoreFuture};
 use super::PostgresStore;
 use super::candidate::Candidate;
-use crate::Config;
+use crate::config::{Config, SchemaName};
 
 /// How long the connection that holds the lock may be silent, for the simulation to go by.
 #[cfg(feature = "testing")]
@@ -12,6 +12,10 @@ pub const SILENCE_MAX: std::time::Duration = super::connect::SILENCE_MAX;
 impl SoleStore for PostgresStore {
     fn name(&self) -> String {
         self.name()
+    }
+
+    fn schema_name(&self) -> SchemaName {
+        self.target.schema.clone()
     }
 
     fn applicant(&self) -> StoreFuture<'_, Box<dyn Applicant + '_>> {
@@ -61,6 +65,10 @@ impl Applicant for Applying<'_> {
 
     fn schema(&self) -> StoreFuture<'_, Schema> {
         Box::pin(self.candidate.schema())
+    }
+
+    fn ways_out(&self) -> StoreFuture<'_, String> {
+        Box::pin(self.candidate.ways_out())
     }
 
     fn last_note(&self) -> StoreFuture<'_, Option<String>> {

@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
-use tokio_postgres::{Client, Row};
+use tokio_postgres::Row;
 
 use super::super::StoreError;
 use super::super::allowance::{Area, Counted, Files, Sizes, Survey};
+use super::client::Client;
 use super::columns::size_at;
 use super::connect::within;
 use super::read::query;

@@ -28,7 +28,7 @@ use super::{
     PostgresStore, change, commit, digest, excerpts, expired, leftovers, list, migrate, new_keys, purge,
     read, redo,
 };
-use crate::Config;
+use crate::config::{Config, SchemaName};
 
 mod copies;
 mod damage;
@@ -46,6 +46,7 @@ mod pooler;
 mod prefixes;
 mod relog;
 mod room;
+mod schemas;
 mod seal;
 mod services;
 mod set_aside;
@@ -58,17 +59,25 @@ mod writeback;
 struct OnPostgres {
     server: &'static TestPostgres,
     database: String,
+    schema: SchemaName,
 }
 
 impl OnPostgres {
     fn new() -> Self {
-        Self { server: TestPostgres::shared(), database: copy_of_schema() }
+        Self { server: TestPostgres::shared(), database: copy_of_schema(), schema: SchemaName::default() }
+    }
+
+    /// The database has no schema `tercet`, so any statement that still names it fails.
+    fn in_another_schema() -> Self {
+        static ORIGINAL: LazyLock<String> = LazyLock::new(|| migrated("jobs"));
+        let server = TestPostgres::shared();
+        Self { server, database: server.copy_database(&ORIGINAL), schema: "jobs".parse().unwrap() }
     }
 }
 
 impl Fixture for OnPostgres {
     fn store(&self) -> Arc<dyn Store> {
-        Arc::new(store(&self.database))
+        Arc::new(store_in(&self.database, self.schema.as_str()))
     }
 
     fn plant(&self, row: Row, hash: KeyHash) -> BoxFuture<'_, ()> {
@@ -81,8 +90,9 @@ impl Fixture for OnPostgres {
             let sql = "INSERT INTO tercet.entry (partition, key_hash, key, epoch, n, incarnation, seq, clock, kind, value, \
                        header_checksum) VALUES ($1, $2, $3, $4, $5, $6, $7, $8, 1, 'mine', \
                        tercet.header_checksum($1, $2, $3, '0', '1', $4, $5, $6, $7, NULL))";
+            let sql = self.schema.apply(sql);
             client
-                .execute(sql, &[&partition, &&hash.0[..], &key, &epoch, &n, &incarnation, &seq, &clock])
+                .execute(&*sql, &[&partition, &&hash.0[..], &key, &epoch, &n, &incarnation, &seq, &clock])
                 .await
                 .unwrap();
         })
@@ -91,11 +101,11 @@ impl Fixture for OnPostgres {
 
 suite::tests!(OnPostgres::new());
 
-/// Runs the store's test suite with every eligible row going through the redo log.
+/// Runs the store's test suite with every eligible row going through the redo log, and in another schema.
 mod by_the_log {
     use super::*;
 
-    suite::tests!(knowing; OnPostgres::new());
+    suite::tests!(knowing; OnPostgres::in_another_schema());
 }
 
 fn config(database: &str) -> Config {
@@ -108,10 +118,23 @@ fn store(database: &str) -> PostgresStore {
     PostgresStore::new(&config(database)).unwrap()
 }
 
+fn config_in(database: &str, schema: &str) -> Config {
+    Config { schema: schema.parse().unwrap(), ..config(database) }
+}
+
+fn store_in(database: &str, schema: &str) -> PostgresStore {
+    PostgresStore::new(&config_in(database, schema)).unwrap()
+}
+
 async fn connect(database: &str) -> Client {
     let (client, connection) = tokio_postgres::connect(database, tokio_postgres::NoTls).await.unwrap();
     tokio::spawn(connection);
     client
+}
+
+/// Makes a connection one that the store's functions take, for the default schema.
+fn for_store(client: Client) -> super::client::Client {
+    super::client::Client::new(client, SchemaName::default())
 }
 
 /// An empty database on the shared server, and a superuser's connection to it.
@@ -131,16 +154,19 @@ async fn migrated_database() -> (String, Client) {
 
 /// Creates a database on the shared server that has the current schema, and belongs to no worker yet.
 fn copy_of_schema() -> String {
-    static ORIGINAL: LazyLock<String> = LazyLock::new(|| {
-        let database = TestPostgres::shared().create_database();
-        on_own_runtime(async {
-            let store = store(&database);
-            let control = store.connect().await.unwrap();
-            Box::pin(migrate::migrate(&control.client, store.target.timeout())).await.unwrap();
-        });
-        database
-    });
+    static ORIGINAL: LazyLock<String> = LazyLock::new(|| migrated("tercet"));
     TestPostgres::shared().copy_database(&ORIGINAL)
+}
+
+/// Creates a database on the shared server, and runs the migrations in this schema.
+fn migrated(schema: &str) -> String {
+    let database = TestPostgres::shared().create_database();
+    on_own_runtime(async {
+        let store = store_in(&database, schema);
+        let control = store.connect().await.unwrap();
+        Box::pin(migrate::migrate(&control.client, store.target.timeout())).await.unwrap();
+    });
+    database
 }
 
 async fn alter_database(admin: &Client, change: &str) {

@@ -3,9 +3,8 @@
 
 use std::time::Duration;
 
-use tokio_postgres::Client;
-
 use super::super::StoreError;
+use super::client::Client;
 use super::connect::within;
 use super::migrate::event_triggers_path;
 use super::rebuild::{RECOUNT, TIMEOUT};

@@ -9,10 +9,10 @@ use std::mem::DropGuard;
 use std::time::Duration;
 
 use tercet_scheduler::{Backlog, Job};
-use tokio_postgres::Client;
 
 use super::super::StoreError;
 use super::Session;
+use super::client::Client;
 use super::connect::within;
 use super::monitor::SNAPSHOTS;
 use super::read::query;

@@ -80,6 +80,8 @@ pub(super) struct Conninfo {
     pub(super) database: String,
     /// Settings for the server's session, in the form of its command line.
     pub(super) server_options: Option<String>,
+    /// The application's schemas, as Prisma, JDBC and pgx have them in a URL. The server is not told of them.
+    pub(super) application_schemas: Option<String>,
     password: Option<Vec<u8>>,
     passfile: Option<PathBuf>,
     pub(super) methods: AllowedMethods,
@@ -99,8 +101,6 @@ impl Conninfo {
         options.choice("gssencmode", &["disable", "prefer"])?;
         options.choice("min_protocol_version", &["3.0"])?;
         options.choice("replication", &["false", "off", "no", "0"])?;
-        // Prisma's URLs keep environments apart by their schemas. With other values, those would share their keys.
-        options.choice("schema", &["public", "tercet"])?;
         let wanted =
             options.choice("target_session_attrs", &["any", "prefer-standby", "primary", "read-write"])?;
         let endpoints = endpoints(&options)?;
@@ -128,6 +128,7 @@ impl Conninfo {
             database: options.get("dbname").unwrap_or(&user).to_owned(),
             user,
             server_options: options.get("options").map(str::to_owned),
+            application_schemas: options.get("schema").map(str::to_lowercase),
             password: options.password(),
             passfile: options.get("passfile").map(PathBuf::from).or_else(|| options.in_home(".pgpass")),
             methods: methods

@@ -100,7 +100,6 @@ fn tls_is_required_by_the_mode_or_by_an_option_that_needs_it() {
 fn options_that_cannot_hold_are_refused_by_name() {
     for (name, value) in [
         ("gssencmode", "require"),
-        ("schema", "staging"),
         ("target_session_attrs", "standby"),
         ("min_protocol_version", "3.2"),
         ("ssl_max_protocol_version", "TLSv1.1"),

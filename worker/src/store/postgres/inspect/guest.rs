@@ -5,17 +5,17 @@ use std::time::{Duration, Instant};
 
 use tercet_monitoring::limit::{HeldWrites, LimitReport};
 use tercet_tls::Verify;
-use tokio_postgres::Client;
 
 use super::super::super::StoreError;
 use super::super::super::allowance::Allowance;
 use super::super::checks::{self, DataOwner};
-use super::super::connect::within;
+use super::super::client::Client;
+use super::super::connect::{sole_names, within};
 use super::super::conninfo::{Conninfo, Endpoint};
 use super::super::monitor::SNAPSHOTS;
 use super::super::polls::Polls;
 use super::super::schema::{self, State};
-use super::super::{PostgresStore, migrate, stranger, survey};
+use super::super::{PostgresStore, claim, migrate, stranger, survey};
 use crate::Config;
 
 #[derive(Debug)]
@@ -41,7 +41,7 @@ pub struct ConnectionLimit {
     pub object: Option<String>,
     /// The connections that an ordinary role can get.
     pub max: usize,
-    /// How many of them are in use by others than the sole workers of this database.
+    /// How many of them are in use by others than the sole workers of this store.
     pub taken: usize,
 }
 
@@ -81,9 +81,10 @@ pub async fn inspect_as_guest(config: &Config, bytes_max: u64) -> Result<GuestIn
 /// Returns the state of the schema, unless this role could not serve it as `owner`.
 async fn admit(client: &Client, owner: &DataOwner, timeout: Duration) -> Result<State, StoreError> {
     stranger::check_rights(client).await?;
+    claim::check(client, timeout).await?;
     let found = schema::inspect(client, &Polls::default(), timeout).await?;
     if let State::Unfit(flaw) = found.state {
-        return Err(StoreError::Refused(flaw.to_string()));
+        return Err(schema::refusal(client, &flaw.describe(client.schema()), timeout).await);
     }
     checks::schema(client, owner, timeout).await?;
     if found.version < migrate::latest_version() {
@@ -125,7 +126,7 @@ pub(super) async fn connection_limits(
     // The kind of another role's backend is hidden, but only a client's has both a role and a database.
     const LIMITS: &str = "WITH others AS (SELECT usename, datname FROM pg_stat_activity \
            WHERE usename IS NOT NULL AND datname IS NOT NULL \
-             AND NOT (datname = current_database() AND application_name ~ '^tercet [0-9a-f]{16}: ')) \
+             AND NOT (datname = current_database() AND application_name ~ $1::text)) \
          SELECT * FROM ( \
            SELECT format('ROLE %I', rolname), rolconnlimit AS max, (SELECT count(*) FROM others WHERE usename = rolname) \
              FROM pg_roles WHERE rolname = session_user \
@@ -136,7 +137,7 @@ pub(super) async fn connection_limits(
          UNION ALL SELECT NULL, current_setting('max_connections')::integer \
              - current_setting('superuser_reserved_connections')::integer \
              - coalesce(current_setting('reserved_connections', true)::integer, 0), (SELECT count(*) FROM others)";
-    let rows = within(timeout, client.query(LIMITS, &[])).await?;
+    let rows = within(timeout, client.query(LIMITS, &[&sole_names(client.schema())])).await?;
     Ok(Vec::from_iter(rows.iter().map(|row| ConnectionLimit {
         object: row.get(0),
         max: row.get::<_, i32>(1) as usize,

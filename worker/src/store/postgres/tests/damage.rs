@@ -344,7 +344,7 @@ async fn an_index_that_leads_to_another_row_leaves_a_hole() {
 #[tokio::test]
 async fn only_a_read_error_that_repeats_counts_as_damage() {
     let (database, _) = migrated_database().await;
-    let (store, client) = (opened(&database).await, connect(&database).await);
+    let (store, client) = (opened(&database).await, for_store(connect(&database).await));
     client.batch_execute("BEGIN; CREATE TEMPORARY SEQUENCE reads").await.unwrap();
     for (fails, is_readable) in [("nextval('reads') = 1", true), ("true", false)] {
         let read = format!("DO $$ BEGIN IF {fails} THEN RAISE io_error; END IF; END $$");

@@ -42,7 +42,7 @@ async fn a_survey_finds_about_the_space_that_fresh_rows_take() {
         let (database, admin) = migrated_database().await;
         let store = opened_as_guest(&database).await;
         fill(&store, area, len, 2 << 20).await;
-        let found = survey::live_rows(&admin).await.unwrap();
+        let found = survey::live_rows(&for_store(connect(&database).await)).await.unwrap();
         let share = found.areas[area as usize] as f64 / file_bytes(&admin, area).await as f64;
         assert!((0.95..1.15).contains(&share), "{area:?}, {len}: {share}");
         assert_eq!(found.counted, survey::counted(&store.session().unwrap()).await.unwrap());
@@ -68,7 +68,8 @@ async fn packing_shortens_the_file_of_each_area_and_changes_no_row() {
         admin.batch_execute(&thin_out).await.unwrap();
         let (contents, counted) = (number(&admin, CONTENTS).await, survey::counted(&session).await.unwrap());
         let before = file_bytes(&admin, area).await;
-        let live_bytes = survey::live_rows(&admin).await.unwrap().areas[area as usize];
+        let surveyor = for_store(connect(&database).await);
+        let live_bytes = survey::live_rows(&surveyor).await.unwrap().areas[area as usize];
         let packing = Packing { area, live_bytes, batch_bytes: live_bytes / 2, file_bytes_max: before };
         // Another test's transaction on the same server can keep a row from one vacuum.
         until("the file has shrunk", async || {

@@ -132,7 +132,7 @@ async fn a_shortage_ends_when_the_snapshot_that_has_blocked_its_vacuum_ends() {
 async fn bulk_work_is_ended_at_its_floor_and_not_begun_again() {
     let (database, _admin) = database().await;
     let config = Config { postgres_data: Some(std::env::temp_dir()), ..config(&database) };
-    let (store, client) = (PostgresStore::new(&config).unwrap(), connect(&database).await);
+    let (store, client) = (PostgresStore::new(&config).unwrap(), for_store(connect(&database).await));
     let bulk = Bulk::on(&client, &store.target, &store.monitor).await.unwrap();
     let sleep = async |seconds: u32| {
         client.batch_execute(&format!("SELECT pg_sleep({seconds})")).await.map_err(|it| statement_error(&it))
@@ -146,23 +146,24 @@ async fn bulk_work_is_ended_at_its_floor_and_not_begun_again() {
 
 #[tokio::test]
 async fn only_the_migrations_of_an_existing_table_up_to_number_13_need_room() {
-    let mut client = connect(&TestPostgres::shared().create_database()).await;
+    let database = TestPostgres::shared().create_database();
+    let (mut client, control) = (connect(&database).await, store(&database).connect().await.unwrap());
     let timeout = std::time::Duration::from_mins(1);
-    assert_eq!(earlier::has_bulk_migrations(&client, timeout).await, Ok(false));
+    assert_eq!(earlier::has_bulk_migrations(&control.client, timeout).await, Ok(false));
     client.batch_execute("CREATE SCHEMA tercet").await.unwrap();
     for (version, are_due) in [(5, true), (12, true), (13, false)] {
         let mut runner =
             migrate::embedded::migrations::runner().set_target(refinery::Target::Version(version));
         runner.set_migration_table_name("tercet.schema_history");
         runner.run_async(&mut client).await.unwrap();
-        assert_eq!(earlier::has_bulk_migrations(&client, timeout).await, Ok(are_due), "{version}");
+        assert_eq!(earlier::has_bulk_migrations(&control.client, timeout).await, Ok(are_due), "{version}");
     }
 }
 
 #[tokio::test]
 async fn a_full_disk_or_a_quota_is_not_taken_for_damage() {
     let (database, admin) = database().await;
-    let target = store(&database).target;
+    let (admin, target) = (for_store(admin), store(&database).target);
     for (code, cause) in
         [("53100", "No space left on device"), ("XX000", "Disk quota exceeded"), ("XX000", "File too large")]
     {

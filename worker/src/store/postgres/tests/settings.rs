@@ -4,6 +4,7 @@ use std::assert_matches;
 
 use tercet_common::PartitionId;
 
+use super::super::client;
 use super::super::connect::Target;
 use super::*;
 use crate::store::{RingRegister, ScrubShare};
@@ -15,7 +16,7 @@ async fn live_keys(store: &PostgresStore) -> u64 {
     counts.values().map(|count| count.live).sum()
 }
 
-async fn show(client: &Client, name: &str) -> String {
+async fn show(client: &client::Client, name: &str) -> String {
     client.query_one("SELECT current_setting($1)", &[&name]).await.unwrap().get(0)
 }
 
@@ -50,7 +51,7 @@ async fn settings_of_the_database_and_the_connection_string_are_overridden_on_ev
         assert_eq!(read_one(&store, "k").await, Some(row("k", 1, "v")));
         let session = store.session().unwrap();
         let (writer, reader) = (session.writers.get().await.unwrap(), session.readers.get().await.unwrap());
-        for client in [&session.control, &**writer, &**reader] {
+        for client in [&session.control, &*writer, &*reader] {
             for (name, _, fixed) in overridden {
                 assert_eq!(show(client, name).await, fixed, "{name}");
             }
@@ -192,7 +193,7 @@ async fn a_column_that_is_added_to_the_records_is_not_taken_for_damage() {
 async fn nothing_is_acknowledged_from_the_moment_that_a_reload_turns_fsync_off() {
     let server = tokio::task::spawn_blocking(|| TestPostgres::start(&[])).await.unwrap();
     let database = server.create_database();
-    let admin = connect(&server.as_superuser(&database)).await;
+    let admin = for_store(connect(&server.as_superuser(&database)).await);
     let reload = async |change: &str| {
         admin.batch_execute(&format!("ALTER SYSTEM {change}")).await.unwrap();
         admin.batch_execute("SELECT pg_reload_conf()").await.unwrap();
@@ -293,7 +294,7 @@ async fn a_server_on_macos_whose_commits_stay_in_the_drives_cache_is_refused() {
     let (database, admin) = migrated_database().await;
     let store = opened(&database).await;
     admin.batch_execute(BECOME_A_MAC).await.unwrap();
-    if show(&admin, "wal_sync_method").await != "fsync_writethrough" {
+    if show(&for_store(admin), "wal_sync_method").await != "fsync_writethrough" {
         let reason = refusal(&store).await;
         assert!(reason.contains("wal_sync_method must be fsync_writethrough"), "{reason}");
         assert_eq!(inspect(&config(&database)).await.unwrap().refusal, Some(reason));

@@ -34,9 +34,10 @@ async fn a_predecessors_connections_are_ended_whatever_a_pooler_calls_them() {
     committing.batch_execute("BEGIN; DELETE FROM tercet.journal WHERE false").await.unwrap();
 
     let _successor = opened(&database).await;
-    for client in [&**pooled[0], &**pooled[1], &committing] {
+    for client in &pooled {
         assert!(client.batch_execute("SELECT").await.is_err());
     }
+    assert!(committing.batch_execute("SELECT").await.is_err());
 }
 
 #[tokio::test]

@@ -64,7 +64,7 @@ async fn by_default_tls_is_used_whenever_the_server_takes_it() {
         let store = opened(&connection).await;
         let session = store.session().unwrap();
         let writer = session.writers.get().await.unwrap();
-        for client in [&session.control, &**writer] {
+        for client in [&session.control, &*writer] {
             let ssl = client.query_one("SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()", &[]).await;
             assert_eq!(ssl.unwrap().get::<_, bool>(0), is_encrypted, "{rule} {settings}");
         }
