@@ -137,7 +137,7 @@ struct Vacuums {
     last: Option<(Instant, Duration)>,
     /// Whether the running vacuum has waited long for an older snapshot.
     is_held_back: bool,
-    /// When the first vacuum ended without room. It is `None` while there is room.
+    /// When the first vacuum ended without room. It is `None` while no writer waits for a vacuum.
     fruitless_since: Option<Instant>,
     /// Whether vacuums have ended without room for [`FRUITLESS_TIME_MAX`].
     are_futile: bool,
@@ -190,7 +190,7 @@ impl Allowance {
         self.data_bytes_max.follow(nominal.min(bulky).max(live));
         self.cache_bytes_max.follow(live / LIVE_STEPS_MAX * CACHE_STEPS_MAX);
         self.is_out_of_room = self.room() <= if self.is_out_of_room { self.steps(1) / 2 } else { 0 };
-        if !self.is_out_of_room {
+        if !self.is_vacuum_awaited() {
             self.vacuums.fruitless_since = None;
             self.vacuums.are_futile = false;
         }
@@ -286,24 +286,27 @@ impl Allowance {
         Disk { free_bytes, total_bytes: self.limit }
     }
 
+    /// Whether held writes depend on a vacuum alone. Those that add data to a full store need deletions first.
+    fn is_vacuum_awaited(&self) -> bool {
+        match self.held() {
+            HeldWrites::None => false,
+            HeldWrites::Growing => self.sizes.counted.bytes < self.data_bytes_max.0,
+            HeldWrites::All => true,
+        }
+    }
+
     /// Whether a vacuum of all tables is due.
     pub(super) fn wants_vacuum(&self, now: Instant) -> bool {
         if self.sizes.files.total() < self.steps(VACUUMED_STEPS_MIN) {
             return false;
         }
         let Some((ended, took)) = self.vacuums.last else { return true };
-        // The rows of replaced large values are deleted later, which no measurement shows. So vacuums are repeated while
-        // writes are held, except for those that a full store would refuse anyway.
-        let is_awaited = match self.held() {
-            HeldWrites::None => false,
-            HeldWrites::Growing => !self.report(now).is_full(),
-            HeldWrites::All => true,
-        };
         let pause = match self.vacuums.are_futile {
             true => FUTILE_RETRY_AFTER.max(took * PAUSE_FACTOR),
             false => VACUUM_TIME_MIN,
         };
-        if is_awaited && now >= ended + pause {
+        // The rows of replaced large values are deleted later, which no measurement shows. So vacuums are repeated.
+        if self.is_vacuum_awaited() && now >= ended + pause {
             return true;
         }
         let deleted = self.baseline.key_bytes.saturating_sub(self.density.key_bytes(&self.sizes));
@@ -342,7 +345,7 @@ impl Allowance {
             self.see(sizes);
             self.unusable = Area::ALL.map(|area| self.unusable[area as usize].min(self.free_in(area)));
         }
-        if self.is_out_of_room && !matches!(self.packer, Packer::Running { .. }) {
+        if self.is_vacuum_awaited() && !matches!(self.packer, Packer::Running { .. }) {
             let since = *self.vacuums.fruitless_since.get_or_insert(now);
             self.vacuums.are_futile = now >= since + FRUITLESS_TIME_MAX;
         }

@@ -136,6 +136,19 @@ fn a_full_store_is_vacuumed_again_only_after_deletions() {
 }
 
 #[test]
+fn the_time_for_which_a_store_was_full_does_not_make_the_vacuums_after_evictions_futile() {
+    let mut schema = Schema::new();
+    schema.sizes.files.rest = 7 * MIB;
+    schema.write(Area::Values, 52 * MIB, 0);
+    for is_full in [true, true, false] {
+        schema.vacuum();
+        assert_eq!((schema.report().is_full(), schema.report().waiting()), (is_full, HeldWrites::Growing));
+        schema.now += Duration::from_hours(1);
+        schema.write(Area::Values, 0, 3 * MIB / 2);
+    }
+}
+
+#[test]
 fn a_cache_that_turns_over_for_ever_is_paced_but_never_refused_and_its_files_stop_growing() {
     const TICK: Duration = Duration::from_millis(100);
     for vacuum_ticks in [1, 50, 1_000] {
