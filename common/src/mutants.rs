@@ -353,6 +353,8 @@ mutants! {
     CopyUnnoticed => "copy-unnoticed",
     /// A store on other servers writes to its places without waiting to see whether the original still runs.
     OriginalUnawaited => "original-unawaited",
+    /// A frontend believes those of a copy of its cluster, or of its original.
+    StrangerFollowed => "stranger-followed",
     /// A change feed resumes although its cursor has seen commits that are lost.
     FeedPastRestore => "feed-past-restore",
     /// A cluster of one worker is served although the other listed workers have not answered.

@@ -63,6 +63,8 @@ pub(crate) struct Driver {
     pub(super) reported_claims: ReportedClaims,
     pub(super) peer_retention: PeerRetention,
     pub(super) workers: Workers,
+    /// The boot generations of the workers, by which this frontend tells [strangers](super::strangers).
+    pub(super) worker_boots: Vec<u64>,
     pub(super) peers: Peers,
     pub(super) upstream: Option<Upstream>,
     pub(super) reconciler: Reconciler,
@@ -117,6 +119,7 @@ impl Driver {
             reported_claims: ReportedClaims::default(),
             peer_retention: PeerRetention::default(),
             workers: Workers::default(),
+            worker_boots: Vec::new(),
             peers: Peers::default(),
             upstream: None,
             reconciler: Reconciler::default(),
@@ -233,7 +236,7 @@ impl Driver {
     /// Records the report of a frontend that polls this one. Returns whether the report is new, so that the driver
     /// has to act.
     fn hear_call(&mut self, mut report: Report) -> bool {
-        if self.is_refuted(&report) {
+        if self.is_stranger(&report) || self.is_refuted(&report) {
             return false;
         }
         self.hear_claim(&report);
@@ -265,6 +268,10 @@ impl Driver {
     /// Records the outcome of polling the frontend `id`: its report, or `None` after a failure. Returns whether the
     /// outcome is new, so that the driver has to act.
     fn hear_answer(&mut self, id: Incarnation, polled: Option<Report>) -> bool {
+        // A stranger counts as silent. So a copy's frontend claims the copy, whose workers hear no active one.
+        if polled.as_ref().is_some_and(|report| self.is_stranger(report)) {
+            return false;
+        }
         let status = contacts::status_of(id, polled.as_ref(), self.me);
         if let Some(report) = polled.as_ref().filter(|_| status != PeerStatus::Replaced) {
             let is_upstream = self.upstream.as_ref().is_some_and(|it| it.tenure.0.incarnation == id);
@@ -318,6 +325,7 @@ impl Driver {
         self.follow_fitness();
         self.held.values_mut().for_each(TenureHandle::refresh);
         self.workers = self.survey_workers();
+        self.worker_boots = self.survey_boots();
         if let Some(ring) = self.ring.clone() {
             self.learn_leader(&ring, now);
             // Only the leader moves shards, so it need not fear taking turns with another frontend.

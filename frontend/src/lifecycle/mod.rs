@@ -33,6 +33,7 @@ mod reported_claims;
 mod retention;
 mod service;
 mod settings;
+mod strangers;
 mod tenure;
 mod terms;
 #[cfg(test)]

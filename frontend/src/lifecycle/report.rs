@@ -62,6 +62,7 @@ impl Driver {
             incarnation: self.me.0,
             phase: phase.into(),
             workers: self.workers.count,
+            worker_boots: self.worker_boots.clone(),
             has_workers: hears.max().unwrap_or(self.workers.are_alive),
             is_stopping: self.is_stopping,
             claim: self.claim.clone(),

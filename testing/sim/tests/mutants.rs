@@ -179,6 +179,7 @@ const DIRECTED: &[Mutant] = &[
     Mutant::LossOvertaken,
     Mutant::CopyUnnoticed,
     Mutant::OriginalUnawaited,
+    Mutant::StrangerFollowed,
     Mutant::FeedPastRestore,
     Mutant::LoneWorkerBelieved,
     Mutant::MirrorAsIs,
