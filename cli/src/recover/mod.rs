@@ -163,12 +163,12 @@ async fn recover(
             progress.advance(format!("{done} of {PARTITIONS} partitions {phase}"), done, PARTITIONS.into());
         }
     };
-    let founding =
-        Founding { identity: ClusterIdentity::recovered(rand::random()), zones: args.zones.clone() };
     let mut rebuilt = Vec::new();
     let (plan, mut report) = loop {
         let disks = open_all(args, sources, progress).await?;
-        let plan = Plan::new(disks.clone(), &founding).await?;
+        let first_home = disks.first().and_then(|disk| disk.store.usage().home);
+        let identity = ClusterIdentity::recovered(rand::random(), first_home);
+        let plan = Plan::new(disks.clone(), &Founding { identity, zones: args.zones.clone() }).await?;
         let error = match plan.survey(args.keys, &show).await {
             Ok(report) => break (plan, report),
             Err(error) => error,

@@ -3,6 +3,8 @@
 
 use std::str::FromStr;
 
+use tercet_common::home::Home;
+
 use crate::RingConfig;
 
 /// The random number that identifies a cluster. It is drawn when the cluster is founded or recovered, and is part of
@@ -14,15 +16,19 @@ pub struct ClusterIdentity(pub u64);
 impl ClusterIdentity {
     /// The bit that marks a recovered cluster. A founded one takes its identity from an incarnation, which has 63 bits.
     const RECOVERED: u64 = 1 << 63;
+    /// The bits of a recovered cluster's identity that stand for the tables on which it was founded.
+    const TABLES: u64 = 0xffff;
 
-    /// Returns the identity of a cluster that `tercet recover` founds.
-    pub fn recovered(random: u64) -> Self {
-        Self(random | Self::RECOVERED)
+    /// Returns the identity of a cluster that `tercet recover` founds. `home` is that of its first database.
+    pub fn recovered(random: u64, home: Option<Home>) -> Self {
+        let tables = home.map_or(0, |home| u64::from(home.table.wrapping_add(home.first_transaction)));
+        Self(Self::RECOVERED | (random & !Self::TABLES) | (tables & Self::TABLES))
     }
 
-    /// Whether an operator has founded this cluster on the disks that were left, and so has given up all others.
-    pub fn is_recovered(self) -> bool {
-        self.0 & Self::RECOVERED != 0
+    /// Whether an operator has founded this cluster on the tables in `home`, and so has given up the disks that were
+    /// missing then. A restore from a dump makes other tables.
+    pub fn was_recovered_in(self, home: Option<Home>) -> bool {
+        self == Self::recovered(self.0, home)
     }
 }
 

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tercet_common::home::Home;
 use tercet_common::sync::HighWaterMark;
 use tercet_common::{Epoch, PartitionId, UnixMillis, WorkerId};
 use tercet_monitoring::jobs::JobStatus;
@@ -218,6 +219,8 @@ pub struct Registered {
     pub data_epoch: Epoch,
     /// See [`Report::database_server`].
     pub database_server: Option<u64>,
+    /// See [`Report::home`].
+    pub home: Option<Home>,
     /// Whether the worker runs on this frontend's machine.
     pub is_local: bool,
     /// Whether the worker's heartbeat stream is still open.
@@ -473,6 +476,7 @@ impl Members {
             is_ours_alone: entry.beat.frontends == 1,
             data_epoch: entry.beat.report.data_epoch,
             database_server: entry.beat.report.database_server,
+            home: entry.beat.report.home,
             is_local: entry.beat.is_local,
             is_connected: entry.is_connected,
             mark: entry.mark(),

@@ -30,6 +30,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tercet_common::home::Home;
 use tercet_common::sync::HighWaterMark;
 use tercet_common::{Epoch, Incarnation, WorkerId};
 use tercet_retry::backoff::{Backoff, BackoffPolicy};
@@ -158,6 +159,8 @@ struct Known {
     data_epoch: Epoch,
     /// The worker's PostgreSQL server, from its last heartbeat. See [`Registered::database_server`].
     database_server: Option<u64>,
+    /// The home of the worker's database, from its last heartbeat.
+    home: Option<Home>,
     /// The progress of checking that the worker belongs to this cluster; `None` once it is vetted. Until then its
     /// replies are kept from the proposer and the witnesses.
     vetting: Option<Vetting>,
@@ -186,6 +189,7 @@ impl Known {
             last_read: 0,
             data_epoch: worker.data_epoch,
             database_server: worker.database_server,
+            home: worker.home,
             vetting: Some(Vetting::default()),
             foreign: None,
             soundness: Soundness::Open,

@@ -101,7 +101,9 @@ impl RingManager {
     pub(super) fn vet(&mut self, workers: &[Registered], now: Duration) {
         for worker in workers {
             if let Some(known) = self.known.get_mut(worker.id()) {
-                (known.data_epoch, known.database_server) = (worker.data_epoch, worker.database_server);
+                known.data_epoch = worker.data_epoch;
+                known.database_server = worker.database_server;
+                known.home = worker.home;
             }
         }
         if self.proposer.decided().is_none() {
@@ -128,7 +130,7 @@ impl RingManager {
     /// voters has registered.
     fn choose_cluster(&mut self, now: Duration) {
         let may_serve = |config: &&Arc<RingConfig>| match config.voting_members().collect::<Vec<_>>()[..] {
-            [only] => self.first.index_of(&only.id).is_some() && self.may_serve_alone(config, now),
+            [only] => self.first.index_of(&only.id).is_some() && self.may_serve_alone(config, only, now),
             ref voters => self.present(config).count() >= majority(voters.len()),
         };
         // The oldest configuration of the cluster will do. A worker that is ahead of it has to be vetted.
@@ -145,12 +147,12 @@ impl RingManager {
         }
     }
 
-    /// Whether a configuration with a single voter may be served.
+    /// Whether a configuration with a single voter, `only`, may be served.
     ///
     /// One machine is a majority of itself. But its database may have been restored to the time before the cluster grew,
     /// and only the other listed workers can tell. Waiting for some time would prove nothing, unless an operator has
-    /// given them up with `tercet recover`.
-    fn may_serve_alone(&self, config: &RingConfig, now: Duration) -> bool {
+    /// given them up with `tercet recover`, and the database has not been restored from a dump since.
+    fn may_serve_alone(&self, config: &RingConfig, only: &Member, now: Duration) -> bool {
         let listed = |member: &Member| self.known.get(&member.id);
         let agrees = |member: &Member| listed(member).is_some_and(|known| known.fits(config));
         let is_outdated =
@@ -159,7 +161,10 @@ impl RingManager {
                     && theirs.epoch > config.epoch
                     && theirs.voting_members().count() > 1
             });
-        let is_recovered = config.identity.is_some_and(ClusterIdentity::is_recovered);
+        let is_recovered = config
+            .identity
+            .zip(listed(only))
+            .is_some_and(|(identity, only)| identity.was_recovered_in(only.home));
         let may_give_up = is_recovered || mutants::on(Mutant::LoneWorkerBelieved);
         !is_outdated && (self.first.has_majority(agrees) || may_give_up && now >= self.waits.witness)
     }

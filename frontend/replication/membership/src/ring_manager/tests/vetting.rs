@@ -1,5 +1,6 @@
 //! Tests of vetting: workers of other clusters are refused, and clusters of earlier releases get their identity.
 
+use tercet_common::home::Home;
 use tercet_common::mutants::{Mutant, fails_without};
 
 use super::*;
@@ -301,10 +302,18 @@ fn one_witness_stops_two_restored_workers_but_changes_nothing_of_them() {
 
 #[test]
 fn a_cluster_of_one_worker_waits_for_a_second_listed_one_unless_it_was_recovered() {
-    for identity in [THEIRS, Some(ClusterIdentity::recovered(2))] {
+    let home = Home { table: 16_400, first_transaction: 730, ..Home::default() };
+    let restored = Home { table: 16_500, first_transaction: 900, ..home };
+    let recovered = Some(ClusterIdentity::recovered(2, Some(home)));
+    for (identity, home, serves_alone) in
+        [(THEIRS, home, false), (recovered, home, true), (recovered, restored, false)]
+    {
         let (mut rig, served) = (Rig::new(&THREE), Some((40, identity)));
-        rig.switch_on("w1", foreign(identity, &["w1"]));
-        for (now, ring) in [(5_999, None), (600_000, served.filter(|_| identity != THEIRS))] {
+        let mut beat = Beat::plain("w1", "old-w1", 5);
+        beat.report.home = Some(home);
+        rig.registers.insert(id("w1"), foreign(identity, &["w1"]));
+        rig.members.register(beat, rig.now, UnixMillis(0)).unwrap();
+        for (now, ring) in [(5_999, None), (600_000, served.filter(|_| serves_alone))] {
             rig.now = ms(now);
             rig.settle();
             assert_eq!(rig.ring(), ring);
