@@ -62,12 +62,12 @@ pub enum Denial {
     Refused(Refusal),
 }
 
-/// The finding that a place belongs to another copy of the store, or to a later state of it.
+/// The finding that a place belongs to another store, to another copy of this one, or to a later state of it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "it belongs to another copy of this store, or to the state before a restore: choose a new location, or `off`. \
-     Only if that store is gone for good, start with `--replace-original {code:016x}`, which locks it out and puts \
-     this store's keys in place of its own there"
+    "it belongs to another store, to another copy of this one, or to the state before a restore: choose a new \
+     location, or `off`. Only if that store is gone for good, start with `--replace-original {code:016x}`, which \
+     locks it out and puts this store's keys in place of its own there"
 )]
 pub struct Refusal {
     code: u64,
@@ -108,8 +108,8 @@ impl Claimant {
             Found::Nothing => None,
             Found::Unclaimed { .. } if record.original.is_some() => return Err(self.refusal(found)),
             Found::Unclaimed { renewed_at } => renewed_at,
-            // An unrelated store is no original. The operator has given both the same place.
-            Found::Claim(claim) if claim.origin != record.origin => None,
+            // A copy of the application's database that leaves Tercet's rows out begins a store of its own.
+            Found::Claim(claim) if claim.origin != record.origin => return Err(self.refusal(found)),
             Found::Claim(claim) if !record.has_made(claim.renewal, claim.identity) => {
                 return Err(self.refusal(found));
             }

@@ -250,7 +250,7 @@ fn a_restored_copy_gets_its_own_place_back_and_stays_a_copy() {
 }
 
 #[test]
-fn a_recovered_cluster_is_refused_and_an_unrelated_one_is_not() {
+fn a_recovered_cluster_and_a_new_store_are_refused_until_they_replace_the_owner() {
     let (store, mut place) = Store::with_place(3);
     assert!(
         store.record.is_current(RING, &store.databases)
@@ -259,7 +259,9 @@ fn a_recovered_cluster_is_refused_and_an_unrelated_one_is_not() {
     let recovered = Store { ring: Some(5), ..store.clone() }.started();
     assert_eq!(recovered.record.identity(), Some(5));
     recovered.replacing(&place).write(&mut place).unwrap();
-    Store { record: Record::new(Some(6), 0), ring: Some(6), ..store }.started().write(&mut place).unwrap();
+    let new = Store { record: Record::new(Some(6), 0), ring: Some(6), ..store }.started();
+    new.replacing(&place).write(&mut place).unwrap();
+    recovered.refused(&place);
 }
 
 #[test]
