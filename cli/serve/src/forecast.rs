@@ -9,7 +9,6 @@ use tercet_worker::{RunError, SchemaName};
 
 use super::limits;
 use super::note::{Environment, Note};
-use super::predecessors::Predecessors;
 
 pub struct Forecast {
     pub start: Start,
@@ -42,8 +41,9 @@ impl Forecast {
     ) -> Result<Self, StoreError> {
         let preview = Box::pin(async { Sole::new(worker, None)?.preview().await }).await;
         let note = preview.as_ref().ok().and_then(|preview| Note::parse(preview.note.as_deref()?));
-        let kept = note.as_ref().and_then(|note| Some(note.settings.as_ref()?.bytes_in_force));
-        let (_, bytes_max) = limits(bytes_max, kept, &Predecessors::default());
+        let former = note.as_ref().and_then(|note| note.settings.as_ref());
+        let predecessors = former.map_or_default(|former| former.predecessors.clone());
+        let (_, bytes_max) = limits(bytes_max, former, &predecessors);
         let mut database = Box::pin(inspect_as_guest(worker, bytes_max)).await?;
 
         let explain = |error: RunError| explain(error, &worker.schema);

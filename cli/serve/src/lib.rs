@@ -102,12 +102,13 @@ pub async fn live(
         return Ok(None);
     };
 
-    let Own { config, mut worker, dates, predecessors, socket_place } = own;
+    let Own { config, mut worker, dates, mut predecessors, socket_place } = own;
     let environment = Environment::new(&worker, sole.login());
     let last_note = sole.last_note().and_then(Note::parse);
     last_note.iter().try_for_each(|note| note.check(&environment))?;
-    let kept = last_note.and_then(|note| Some(note.settings?.bytes_in_force));
-    let (bytes_max, bytes_in_force) = limits(bytes_max, kept, &predecessors);
+    let former = last_note.and_then(|note| note.settings);
+    former.iter().for_each(|former| predecessors.inherit(former));
+    let (bytes_max, bytes_in_force) = limits(bytes_max, former.as_ref(), &predecessors);
     sole.set_bytes_max(bytes_in_force);
     let (unix_socket, salt) = (config.unix_socket.clone(), beacon.salt);
     let settings = HolderSettings {
@@ -115,6 +116,7 @@ pub async fn live(
         bytes_max,
         bytes_in_force,
         terms: Default::default(),
+        predecessors: predecessors.clone(),
         unix_socket,
         salt,
     };
@@ -144,10 +146,10 @@ pub async fn live(
 }
 
 /// Returns this process's limit on the schema's bytes, and the one that applies. The first is the `given` one, or else the
-/// one that the store has `kept`. The higher limit of a predecessor applies instead, since a standby with a wrong value
+/// one of the `former` holder. The higher limit of a predecessor applies instead, since a standby with a wrong value
 /// would refuse writes or evict keys.
-fn limits(given: Option<u64>, kept: Option<u64>, predecessors: &Predecessors) -> (u64, u64) {
-    let own = given.or(kept).unwrap_or(BYTES_MAX_DEFAULT);
+fn limits(given: Option<u64>, former: Option<&HolderSettings>, predecessors: &Predecessors) -> (u64, u64) {
+    let own = given.or(former.map(|former| former.bytes_in_force)).unwrap_or(BYTES_MAX_DEFAULT);
     if given.is_none() && own != BYTES_MAX_DEFAULT {
         tracing::info!(
             setting = "database-bytes-max",
@@ -159,7 +161,7 @@ fn limits(given: Option<u64>, kept: Option<u64>, predecessors: &Predecessors) ->
     if let Some(bytes) = higher {
         tracing::warn!(
             bytes,
-            "the process that served before had a higher `database-bytes-max`, which applies until a restart"
+            "the process that served before had a higher `database-bytes-max`, which applies until a restart after a day"
         );
     }
     (own, higher.unwrap_or(own))
@@ -229,7 +231,10 @@ async fn advertise(
 ) {
     let (addresses, mut published) = (beacon.note.clone(), None);
     let mut publish = async || {
-        let settings = Some(HolderSettings { terms: incumbent.terms(), ..settings.clone() });
+        let terms = incumbent.terms();
+        let predecessors =
+            settings.predecessors.above(terms.retention, settings.bytes_max, UnixMillis::now());
+        let settings = Some(HolderSettings { terms, predecessors, ..settings.clone() });
         let note = Note { settings, ..addresses.clone() };
         if published.as_ref() != Some(&note) {
             match sole.publish(&serde_json::json!(note).to_string()).await {

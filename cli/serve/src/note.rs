@@ -10,6 +10,8 @@ use tercet_config::{Config, LeftOut};
 use tercet_frontend::{Standing, StartError, Terms};
 use tercet_worker::store::Login;
 
+use super::predecessors::Predecessors;
+
 /// What the serving process tells its standbys and its successors.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Note {
@@ -33,6 +35,9 @@ pub(super) struct HolderSettings {
     /// The limit that is in force, which a predecessor may have raised. A successor without the setting keeps this one.
     pub(super) bytes_in_force: u64,
     pub(super) terms: Terms,
+    /// The predecessors whose limits apply in place of this process's own.
+    #[serde(default, skip_serializing_if = "Predecessors::is_empty")]
+    pub(super) predecessors: Predecessors,
     pub(super) unix_socket: Option<PathBuf>,
     /// A random value that goes into each question about a password, so that the network learns nothing from one.
     pub(super) salt: [u64; 2],

@@ -32,6 +32,15 @@ pub struct Retention {
     evictable: i32,
 }
 
+impl Retention {
+    /// Whether these settings keep any data that `other` would delete.
+    pub fn exceeds(&self, other: &Self) -> bool {
+        self.dataset_bytes > other.dataset_bytes
+            || self.archive_seconds > other.archive_seconds
+            || self.evictable < other.evictable
+    }
+}
+
 impl From<Keeping> for Retention {
     fn from(Keeping { dataset_bytes, archive_seconds, evictable }: Keeping) -> Self {
         Self { dataset_bytes, archive_seconds, evictable }

@@ -164,21 +164,33 @@ async fn lower_limits_do_not_apply_at_a_takeover_and_only_the_protecting_one_is_
     };
     let lru = "--maxmemory-policy=allkeys-lru";
     let holder = start(&url, &[lru, "--maxmemory=1GiB", "--database-bytes-max=256MiB"], "ready").await;
-    let mut wrong = start(&url, &[lru, "--maxmemory=1", "--database-bytes-max=128MiB"], "standby").await;
+    let low = [lru, "--maxmemory=1", "--database-bytes-max=128MiB"];
+    let mut wrong = start(&url, &low, "standby").await;
     until_logged(&wrong, "its `maxmemory` is 1,").await;
     let values = write(holder.resp, "kept").await;
+    let assert_spares = async |serve: &Serve| {
+        eventually("the difference is a condition", async || {
+            (serve.conditions().await == ["SettingsDiffer"]).then_some(())
+        })
+        .await;
+        assert_eq!(
+            (serve.ask("CONFIG GET maxmemory").await, limit(serve).await),
+            ("maxmemory 1073741824".into(), 256)
+        );
+        values.verify(serve.resp).await;
+    };
     holder.signal(Signal::SIGKILL);
     wrong.until("ready").await;
-    eventually("the difference is a condition", async || {
-        (wrong.conditions().await == ["SettingsDiffer"]).then_some(())
-    })
-    .await;
-    assert_eq!(
-        (wrong.ask("CONFIG GET maxmemory").await, limit(&wrong).await),
-        ("maxmemory 1073741824".into(), 256)
-    );
-    values.verify(wrong.resp).await;
-    wrong.stop().await;
+    assert_spares(&wrong).await;
+    // Neither of the next two processes has seen the first one.
+    let mut later = start(&url, &low, "standby").await;
+    wrong.signal(Signal::SIGKILL);
+    later.until("ready").await;
+    assert_spares(&later).await;
+    later.stop().await;
+    let restarted = start(&url, &low, "ready").await;
+    assert_spares(&restarted).await;
+    restarted.stop().await;
 
     let plain = Serve::start(&url, "ready").await;
     assert_eq!((plain.ask("CONFIG GET maxmemory").await, limit(&plain).await), ("maxmemory 0".into(), 256));
