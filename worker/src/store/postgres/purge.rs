@@ -20,9 +20,9 @@ use tokio::sync::{MutexGuard, Notify};
 use tokio_postgres::types::ToSql;
 
 use super::super::{PartitionRecord, StoreError};
-use super::Session;
 use super::columns::{HashColumn, has_damaged_header, partition_id, smallint};
 use super::connect::within;
+use super::{Session, triggers};
 
 /// The most rows that one purge statement examines. The time that this takes depends on their values, so the number
 /// adapts below this limit.
@@ -39,7 +39,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(10);
 
 /// The statement that deletes the flushed rows among the next `$3` rows of the partitions `$1`, starting after the hash
 /// `$2` in the first. It uses the durable flush ballot, since that may have been lowered. It returns the partitions
-/// that lost rows, and the last place examined if more may follow.
+/// that lost rows, the last place examined if more may follow, and whether triggers are disabled. It deletes nothing then,
+/// since rows that vanish uncounted would be taken for the work of [a cleaner](super::seal::break_if_keys_are_missing).
 ///
 /// Rows are locked in the same order as in commits. A row that a commit overwrites meanwhile has another `ctid`, and
 /// stays.
@@ -58,10 +59,12 @@ pub(super) static PURGE: LazyLock<String> = LazyLock::new(|| {
      ), gone AS ( \
        DELETE FROM tercet.entry WHERE ctid = ANY (ARRAY(SELECT s.at FROM stretch AS s, \
          LATERAL (SELECT ctid FROM tercet.entry WHERE ctid = s.at FOR UPDATE) AS e WHERE s.dead AND e.ctid = s.at)) \
+         AND NOT {lacks_triggers} \
        RETURNING partition \
-     ) SELECT ARRAY(SELECT DISTINCT partition FROM gone), last.partition, last.key_hash \
+     ) SELECT ARRAY(SELECT DISTINCT partition FROM gone), last.partition, last.key_hash, {lacks_triggers} \
      FROM (SELECT) AS one LEFT JOIN (SELECT * FROM stretch OFFSET $3 - 1) AS last ON true",
-        has_damaged_header()
+        has_damaged_header(),
+        lacks_triggers = triggers::are_incomplete(true)
     )
 });
 
@@ -220,6 +223,10 @@ async fn walk(session: &Session) -> Result<(), StoreError> {
         drop(turn);
         let took = began.elapsed();
         match answer {
+            Ok(row) if row.get(3) => {
+                session.lost.lose("the worker's triggers are disabled or missing");
+                return session.lost.check();
+            }
             Ok(row) => {
                 for id in row.get::<_, Vec<i16>>(0) {
                     let (id, mut memo) = (partition_id(id)?, session.memo.lock());

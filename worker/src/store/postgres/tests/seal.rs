@@ -112,6 +112,19 @@ async fn the_workers_own_deletions_without_triggers_are_not_taken_for_a_cleaner(
 }
 
 #[tokio::test]
+async fn flushed_rows_are_deleted_only_once_the_triggers_are_back() {
+    let (database, admin) = migrated_database().await;
+    let (store, _) = filled(&database).await;
+    let (session, newer) = (store.session().unwrap(), row("k", 2, ""));
+    admin.batch_execute("ALTER TABLE tercet.entry DISABLE TRIGGER ALL").await.unwrap();
+    let flushes = vec![(newer.key.partition(), newer.ballot, VectorClock::new())];
+    store.commit(CommitBatch { flushes, ..CommitBatch::default() }).await;
+    until("the session ends", async || session.lost.check().is_err()).await;
+    assert!(!store.open().await.unwrap().was_rebuilt);
+    until("flushed rows are deleted", async || count(&admin, "entry").await == 0).await;
+}
+
+#[tokio::test]
 async fn a_recovery_takes_no_emptied_or_mixed_database_for_a_whole_copy() {
     let (database, admin) = migrated_database().await;
     let config = config(&database);
