@@ -10,6 +10,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use prost::Message;
+use tercet_common::home::Home;
 use tercet_common::sync::{Changes, DigestEntry, HighWaterMark, PeerProgress};
 use tercet_common::{
     Ballot, Body, Content, Key, KeyHash, PARTITIONS, PartitionId, Piece, Promise, Row, UnixMillis,
@@ -23,6 +24,7 @@ use tercet_worker::store::{
 };
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::os::random;
 use crate::scenario::Scenario;
@@ -32,6 +34,9 @@ use crate::sites::bulk::BulkLimit;
 #[derive(Clone)]
 pub(crate) struct Disk {
     pub(crate) memory: MemoryDisk,
+    pub(crate) home: Home,
+    /// A name for the present run of the database's server.
+    server: Arc<AtomicU64>,
     /// The number of faults that currently stall the disk.
     pub(crate) stalls: watch::Sender<usize>,
     /// The milliseconds that other load on the disk adds to each access.
@@ -71,8 +76,11 @@ impl Capacity {
 impl Disk {
     /// Creates an empty disk. The uuids that are drawn on it begin with `name`, so no two disks may have the same name.
     pub(crate) fn new(name: &str) -> Self {
+        let system = xxh3_64(name.as_bytes());
         Self {
             memory: MemoryDisk::new(format!("{name}-disk")),
+            home: Home { system: Some(system), database: 1, table: 1, major_version: 18, ..Home::default() },
+            server: Arc::new(system.into()),
             stalls: watch::Sender::new(0),
             extra_millis: Arc::default(),
             capacity: Arc::default(),
@@ -80,11 +88,17 @@ impl Disk {
         }
     }
 
-    /// Creates another disk, called `name`, with the same contents as this one.
+    /// Creates another disk, called `name`, with the same contents and home as this one.
     pub(crate) fn copy(&self, name: &str) -> Self {
-        let copy = Self::new(name);
+        let copy = Self { home: self.home, ..Self::new(name) };
         copy.memory.restore(&self.memory.snapshot());
         copy
+    }
+
+    /// Restarts the database's server, which ends the worker's connections.
+    pub(crate) fn restart_server(&self) {
+        self.memory.lose();
+        self.server.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(crate) fn rows(&self) -> Vec<Row> {
@@ -176,6 +190,12 @@ impl Disk {
             statement_timeout: scenario.statement_timeout,
         })
     }
+}
+
+/// Returns the newest configuration that the worker of one of these disks knows to be decided.
+pub(crate) fn stored_ring(disks: &[Disk]) -> RingConfig {
+    let rings = disks.iter().filter_map(|disk| disk.records().ring());
+    rings.max_by_key(|ring| ring.epoch).expect("the cluster is founded")
 }
 
 fn at_once<T>(call: BoxFuture<'_, Result<T, StoreError>>) -> T {
@@ -333,7 +353,8 @@ impl Store for SlowStore {
     }
 
     fn usage(&self) -> Usage {
-        self.disk.usage()
+        let server = self.disk.server.load(Ordering::Relaxed);
+        Usage { home: Some(self.disk.home), server: Some(server), ..self.disk.usage() }
     }
 
     fn partition_bytes(&self) -> Vec<u64> {

@@ -16,6 +16,7 @@ mod os;
 mod remedies;
 mod run;
 mod scenario;
+mod scenes;
 mod shards;
 mod sites;
 mod sole;
@@ -35,6 +36,7 @@ use tercet_common::mutants::{self, Mutant};
 use crate::faults::Fault;
 use crate::remedies::Remedy;
 use crate::scenario::Choices;
+use crate::scenes::ClusterScene;
 use crate::shards::ShardStory;
 use crate::sites::plan::Story;
 use crate::sole::Scene;
@@ -86,6 +88,9 @@ struct Arguments {
     /// Give every seed of `--serve` only this kind of scene
     #[arg(long, value_name = "SCENE", requires = "serve")]
     scene: Option<Scene>,
+    /// Give every seed a cluster, and this scene in the place of its faults and clients
+    #[arg(long, value_name = "SCENE", conflicts_with_all = ["only", "sites", "remedy", "shards", "large_values", "serve"])]
+    cluster_scene: Option<ClusterScene>,
     /// Break this rule of docs/protocol.md, to see whether a seed notices
     #[arg(long, value_name = "NAME", value_parser = mutant_named)]
     mutant: Option<Mutant>,
@@ -110,7 +115,9 @@ impl Arguments {
             && self.sites.is_none()
             && self.remedy.is_none()
             && self.shards.is_none()
-            && !self.large_values;
+            && self.cluster_scene.is_none()
+            && !self.large_values
+            && !self.serve;
         let serve = self.serve || is_free && sole::has_seed(seed);
         Choices {
             faults,
@@ -120,6 +127,7 @@ impl Arguments {
             large_values: self.large_values,
             serve,
             scene: self.scene,
+            cluster_scene: self.cluster_scene.or(ClusterScene::of_seed(seed).filter(|_| is_free)),
         }
     }
 }
@@ -191,6 +199,7 @@ fn run_in_child(seed: u64, arguments: &Arguments) -> Vec<String> {
     child.args(option("remedy", arguments.remedy));
     child.args(option("shards", arguments.shards));
     child.args(option("scene", arguments.scene));
+    child.args(option("cluster-scene", arguments.cluster_scene));
     child.args(arguments.large_values.then_some("--large-values"));
     child.args(arguments.serve.then_some("--serve"));
     child.args(arguments.mutant.map(|mutant| format!("--mutant={}", mutant.name())));

@@ -28,6 +28,7 @@ use crate::os::random::{chance, millis, within};
 use crate::os::{self, clock};
 use crate::remedies::Remedy;
 use crate::scenario::{Choices, Scenario};
+use crate::scenes::ClusterScene;
 use crate::shards::ShardStory;
 use crate::sites::following::Following;
 use crate::sites::{Sites, drills};
@@ -105,8 +106,8 @@ pub(crate) enum Violation {
     Loss,
     /// A change feed that resumed after a restore never gave the keys that exist.
     Feed,
-    /// A copy of the database wrote to the original's archive or `snapshot-dir`, kept the original from using them, or
-    /// posed as the original.
+    /// A copy of the databases wrote to the original's keys, archive or `snapshot-dir`, disturbed the original, posed as
+    /// it, or did not serve.
     Copy,
     /// A standby with other settings was ready and did not take over, served past its settings, or did harm.
     Settings,
@@ -281,7 +282,12 @@ impl Run {
         eventually(LONG_REST, || self.has_first_keys().is_err()).await;
     }
 
-    async fn direct(self: Arc<Self>, remedy: Option<Remedy>, shard_story: Option<ShardStory>) {
+    async fn direct(
+        self: Arc<Self>,
+        remedy: Option<Remedy>,
+        shard_story: Option<ShardStory>,
+        scene: Option<ClusterScene>,
+    ) {
         if let Err(why) = self.found_cluster().await {
             return self.report(Violation::NoRecovery, format!("the cluster did not start: {why}"));
         }
@@ -290,6 +296,9 @@ impl Run {
         }
         if let Some(story) = shard_story {
             return story.perform(self).await;
+        }
+        if let Some(scene) = scene {
+            return scene.perform(self).await;
         }
         let sites = match Sites::found(&self).await {
             Ok(Some(sites)) if sites.story().is_drill() => return drills::perform(sites).await,
@@ -345,9 +354,10 @@ pub(crate) struct RunOutcome {
 /// product's statics and threads stay behind.
 pub(crate) fn simulate(seed: u64, choices: Choices) -> RunOutcome {
     os::simulate(seed);
-    let Choices { remedy, shard_story, serve, scene, .. } = choices;
+    let Choices { remedy, shard_story, serve, scene, cluster_scene, .. } = choices;
     let scenario = remedy.into_iter().fold(Scenario::draw(choices), Scenario::for_remedy);
     let scenario = shard_story.into_iter().fold(scenario, Scenario::for_shard_story);
+    let scenario = cluster_scene.into_iter().fold(scenario, Scenario::for_cluster_scene);
     let scenario = if serve { scenario.for_serve(scene) } else { scenario };
     note!("{scenario:?}");
     let _archive = scenario.has_archive.then(archive::Directory::create);
@@ -379,7 +389,7 @@ pub(crate) fn simulate(seed: u64, choices: Choices) -> RunOutcome {
     let mut world = World::new(run.clone());
     match serve {
         true => world.run(sole::direct(run.clone(), scene), inbox),
-        false => world.run(run.clone().direct(remedy, shard_story), inbox),
+        false => world.run(run.clone().direct(remedy, shard_story, cluster_scene), inbox),
     }
     let digest = world.network.digest();
     // The process ends soon, and is quicker without taking everything apart.

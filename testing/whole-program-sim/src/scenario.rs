@@ -16,6 +16,7 @@ use crate::faults::Fault;
 use crate::os::network::ip;
 use crate::os::random::{chance, millis, pick, within};
 use crate::remedies::Remedy;
+use crate::scenes::ClusterScene;
 use crate::shards::ShardStory;
 use crate::sites::plan::{Layout, Plan, Story};
 use crate::sole::Scene;
@@ -34,13 +35,14 @@ pub(crate) struct Choices {
     pub(crate) large_values: bool,
     pub(crate) serve: bool,
     pub(crate) scene: Option<Scene>,
+    pub(crate) cluster_scene: Option<ClusterScene>,
 }
 
 /// The cluster, settings, faults and clients of one seed.
 ///
 /// The scenario also numbers the machines: the frontends, then the workers, then the one machine of all clients. Those
 /// of the foreign frontend, the foreign worker and the clones follow, if the seed needs them, and then those of further
-/// sites. With `tercet serve`, those of a copy of the database follow instead.
+/// sites. If the seed may serve a copy of the databases, its frontends and workers follow instead.
 #[derive(Debug)]
 pub(crate) struct Scenario {
     pub(crate) frontends: usize,
@@ -48,6 +50,8 @@ pub(crate) struct Scenario {
     /// How many of the workers [`Fault::Removal`] takes away. At least three stay.
     leavers: usize,
     pub(crate) shards: u16,
+    /// The number of frontends that serve a copy of the databases, or 0 if the seed makes none.
+    frontends_of_copy: usize,
     pub(crate) faults: Vec<Fault>,
     /// The length of the period in which faults may begin.
     pub(crate) length: Duration,
@@ -75,8 +79,8 @@ pub(crate) struct Scenario {
     pub(crate) has_follower: bool,
     /// Whether the seed runs `tercet serve`.
     pub(crate) has_one_database: bool,
-    /// Whether the store has an archive. A cluster has one only with large values and without operators' mistakes.
-    /// `tercet serve` then has a `snapshot-dir` too.
+    /// Whether the store has an archive. A cluster has one only in a scene, or with large values and without
+    /// operators' mistakes. `tercet serve` then has a `snapshot-dir` too.
     pub(crate) has_archive: bool,
     /// The plan for further sites, if the seed has any. In such a seed, each site has one shard.
     pub(crate) sites: Option<Plan>,
@@ -182,6 +186,7 @@ impl Scenario {
             workers,
             leavers,
             shards,
+            frontends_of_copy: 0,
             length: millis(600.0, 4_000.0),
             has_long_rest: watch_lifetimes && chance(if has_foreigners { 0.1 } else { 0.015 }),
             wrong_clock: WrongClock {
@@ -243,6 +248,21 @@ impl Scenario {
         Self { latency_units_max: 1, ..self.with_defaults(story.frontends(), 3, story.shards()) }
     }
 
+    /// Turns this into the cluster of a scene.
+    pub(crate) fn for_cluster_scene(self, scene: ClusterScene) -> Self {
+        let frontends = pick(&[2, 2, 3]);
+        match scene {
+            ClusterScene::Copy => Self {
+                frontends_of_copy: pick(&[1, 2, 2]),
+                has_archive: true,
+                ..self.with_defaults(frontends, 3, pick(&[1, 1, 3]))
+            },
+            ClusterScene::OtherSettings => {
+                Self { has_archive: chance(0.4), ..self.with_defaults(frontends, 3, 1) }
+            }
+        }
+    }
+
     /// Turns this into a cluster with the default settings, and without faults.
     fn with_defaults(self, frontends: usize, workers: usize, shards: u16) -> Self {
         let (frontend, worker) = (Config::new(Vec::new()), WorkerConfig::new(self.worker_id(0), ""));
@@ -279,6 +299,7 @@ impl Scenario {
             workers: 1,
             leavers: 0,
             shards: 1,
+            frontends_of_copy: 1,
             // These only tell the clients what to expect.
             faults: vec![Fault::Crash, Fault::Pause, Fault::CutOff, Fault::DatabaseRestart],
             length: millis(6_000.0, 20_000.0),
@@ -319,6 +340,10 @@ impl Scenario {
             || self.wrong_clock.is_slight
                 && !restarts.into_iter().any(|fault| self.has(fault))
                 && self.read_leases.iter().all(Duration::is_zero)
+    }
+
+    pub(crate) fn has_snapshot_dir(&self) -> bool {
+        self.has_archive && self.has_one_database
     }
 
     pub(crate) fn has_foreigners(&self) -> bool {
@@ -364,15 +389,21 @@ impl Scenario {
         self.client_machine() + 3 + (original - self.frontends)
     }
 
-    /// Returns the machines of the process and of the server for a copy of the database, if the seed runs `tercet serve`.
-    pub(crate) fn copy_machines(&self) -> Option<(usize, usize)> {
-        self.has_one_database.then(|| (self.client_machine() + 1, self.client_machine() + 2))
+    pub(crate) fn copy_frontends(&self) -> Range<usize> {
+        let first = self.client_machine() + 1;
+        first..first + self.frontends_of_copy
+    }
+
+    /// The machines of the copy's databases, if the seed has a copy.
+    pub(crate) fn copy_workers(&self) -> Range<usize> {
+        let first = self.copy_frontends().end;
+        first..first + self.workers
     }
 
     /// The first machine after those of the cluster, its clients, the foreigners, the clones and the copy.
     pub(crate) fn first_site_machine(&self) -> usize {
-        if let Some((_, server)) = self.copy_machines() {
-            return server + 1;
+        if self.frontends_of_copy > 0 {
+            return self.copy_workers().end;
         }
         match self.has_foreigners() || self.has(Fault::Clones) {
             true => self.clone_machine(self.worker_machines().end),
@@ -419,9 +450,10 @@ impl Scenario {
             None => frontend_name(machine),
             Some(worker) if worker < self.workers => format!("w{}", worker + 1),
             _ if machine == self.client_machine() => "clients".to_owned(),
-            _ if let Some((process, _)) = self.copy_machines() => {
-                if machine == process { "copy" } else { "copy-db" }.to_owned()
+            _ if self.copy_frontends().contains(&machine) => {
+                format!("copy-f{}", machine - self.client_machine())
             }
+            _ if self.frontends_of_copy > 0 => format!("copy-w{}", machine - self.copy_workers().start + 1),
             _ if machine >= self.first_site_machine() => {
                 format!("import{}", machine - self.importer_machines().start + 1)
             }
@@ -457,7 +489,7 @@ impl Scenario {
                 defaults.memory.clone()
             },
             archive: self.has_archive.then(archive::location),
-            snapshot_dir: (self.has_archive && self.has_one_database).then(archive::snapshot_dir),
+            snapshot_dir: self.has_snapshot_dir().then(archive::snapshot_dir),
             resp_listen: SocketAddr::new(ip(machine), Config::RESP_PORT),
             rest_listen: SocketAddr::new(ip(machine), Config::REST_PORT),
             grpc_listen: SocketAddr::new(ip(machine), Config::GRPC_PORT),
@@ -500,7 +532,7 @@ impl Scenario {
     }
 }
 
-fn grpc_address(frontend: usize) -> String {
+pub(crate) fn grpc_address(frontend: usize) -> String {
     SocketAddr::new(ip(frontend), Config::GRPC_PORT).to_string()
 }
 

@@ -10,13 +10,13 @@ use std::time::Duration;
 use clap::ValueEnum;
 use futures_util::future::join_all;
 use tercet_common::{Database, Key, PartitionId};
-use tercet_ring::RingConfig;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::clients::connection::{Connection, Reply};
 use crate::clients::data::key_name;
 use crate::clients::recovery::{RECOVERY_TIME, retry};
 use crate::clients::{health, http};
+use crate::disk::stored_ring;
 use crate::faults::order_at;
 use crate::model::{Command, KeyCommand};
 use crate::os::{clock, network};
@@ -175,7 +175,7 @@ impl Stage {
 
     async fn delay_reports(&self) -> Outcome {
         self.count().await?;
-        let before = self.stored_ring();
+        let before = stored_ring(&self.run.disks);
         self.order_shards(2).await;
         // The workers store their votes only after the leader has heard that every log is closed.
         let has_voted = || self.run.disks.iter().any(|disk| disk.records().voted_number() > before.epoch.0);
@@ -185,7 +185,7 @@ impl Stage {
         sleep(SHORT_SILENCE).await;
         self.mend(&wires);
         await_shards(&self.run, 2).await?;
-        let after = self.stored_ring();
+        let after = stored_ring(&self.run.disks);
         if after.epoch.0 != before.epoch.0 + 1 {
             let text =
                 format!("one resharding led from configuration {} to {}", before.epoch.0, after.epoch.0);
@@ -236,7 +236,7 @@ impl Stage {
     /// Orders a number of shards until the cluster has it.
     async fn reshard(&self, count: usize) -> Outcome {
         retry(Instant::now() + RECOVERY_TIME, || async {
-            if self.stored_ring().shards.len() == count {
+            if stored_ring(&self.run.disks).shards.len() == count {
                 return Ok(());
             }
             let answer = http::request(self.leader, "POST", &format!("/admin/shards?count={count}")).await;
@@ -274,15 +274,9 @@ impl Stage {
         .await
     }
 
-    /// Returns the newest configuration that a worker knows to be decided.
-    fn stored_ring(&self) -> RingConfig {
-        let rings = self.run.disks.iter().filter_map(|disk| disk.records().ring());
-        rings.max_by_key(|ring| ring.epoch).expect("the cluster is founded")
-    }
-
     /// Checks that the workers would refuse the earlier tenures of every partition.
     fn check_epochs(&self) {
-        let ring = self.stored_ring();
+        let ring = stored_ring(&self.run.disks);
         for shard in &ring.shards {
             let is_behind = |id: &PartitionId| ring.assignment(*id).epoch < shard.since;
             if let Some(id) = shard.partitions.iter().find(is_behind) {
@@ -293,7 +287,7 @@ impl Stage {
 }
 
 /// Waits until every frontend knows that `count` shards are served and evenly spread. Returns the frontend of each.
-async fn await_shards(run: &Run, count: usize) -> Result<Vec<usize>, String> {
+pub(crate) async fn await_shards(run: &Run, count: usize) -> Result<Vec<usize>, String> {
     retry(Instant::now() + RECOVERY_TIME, || async {
         let mut owners = Vec::new();
         for frontend in 0..run.scenario.frontends {

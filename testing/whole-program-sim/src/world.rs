@@ -48,6 +48,8 @@ impl Program {
 #[derive(Clone)]
 pub(crate) enum Action {
     Install(Program),
+    /// Lets the machine's program exit with an error, which is otherwise a violation.
+    AllowFailure,
     /// Starts the machine's program, as soon as its previous process has exited.
     Start,
     Kill,
@@ -85,6 +87,8 @@ struct Machine {
     is_paused: bool,
     should_start: bool,
     is_removed: bool,
+    /// Whether the program may exit with an error.
+    may_fail: bool,
     program: Option<Program>,
     /// The number of the network host, and so of the address, that the machine has at present. It changes when a worker
     /// moves.
@@ -128,6 +132,8 @@ impl World {
             is_paused: false,
             should_start: false,
             is_removed: false,
+            // Clones, copies and foreigners may give up when they are refused.
+            may_fail: (scenario.client_machine()..scenario.first_site_machine()).contains(&machine),
             program: None,
             host: machine,
             silent_host: None,
@@ -176,7 +182,7 @@ impl World {
 
     /// Steps a machine's process. Only one process runs at a time, so whatever changes meanwhile is its doing.
     fn step(&mut self, machine: usize) {
-        let is_copy = self.run.scenario.copy_machines().is_some_and(|(process, _)| process == machine);
+        let is_copy = self.run.scenario.copy_frontends().contains(&machine);
         let originals = is_copy.then(Files::list);
         self.step_process(machine);
         if let Some(changed) = originals.map(|it| it.changed()).filter(|it| !it.is_empty()) {
@@ -251,9 +257,7 @@ impl World {
             Program::Serve(server) => server.run(shutdown).boxed(),
             Program::Database(database) => database.run().map(Ok).boxed(),
         };
-        // Clones and foreigners may give up when they are refused.
-        let may_fail = (scenario.client_machine()..scenario.first_site_machine()).contains(&number)
-            || matches!(&machine.program, Some(Program::Serve(server)) if server.may_refuse());
+        let may_fail = machine.may_fail;
         machine.process = Some(Process::start(async move {
             tokio::time::sleep(delay).await;
             if let Err(error) = part.await {
@@ -290,6 +294,7 @@ impl World {
         machine.wake();
         match action {
             Action::Install(program) => machine.program = Some(program),
+            Action::AllowFailure => machine.may_fail = true,
             Action::Start => {
                 machine.should_start = !machine.is_removed;
                 self.start_if_wanted(number);
@@ -312,7 +317,7 @@ impl World {
             Action::FreeDisk => self.run.disk(number).memory.set_full(false),
             Action::StallDisk => self.run.disk(number).stalls.send_modify(|stalls| *stalls += 1),
             Action::ResumeDisk => self.run.disk(number).stalls.send_modify(|stalls| *stalls -= 1),
-            Action::RestartDatabase => self.run.disk(number).memory.lose(),
+            Action::RestartDatabase => self.run.disk(number).restart_server(),
             Action::CutWireTo(other) => self.change_wires(number, other, Network::cut),
             Action::MendWireTo(other) => self.change_wires(number, other, Network::mend),
             Action::ResetConnections => self.network.forget_sockets(self.machines[number].host),

@@ -124,12 +124,14 @@ fn long_every_mutant_of_one_database_is_caught() {
 #[test]
 #[ignore = "long: takes minutes"]
 fn long_every_mutant_of_copies_and_restores_is_caught() {
-    for (mutant, scene, violation) in [
-        ("copy-unnoticed", "copy", "violation Copy"),
-        ("original-unawaited", "copy", "violation Copy"),
-        ("feed-past-restore", "restore", "violation Feed"),
-    ] {
-        let report = assert_is_noticed(mutant, &["--serve", "--scene", scene]);
+    let scenes: [(&str, &[&str], &str); _] = [
+        ("copy-unnoticed", &["--serve", "--scene", "copy"], "violation Copy"),
+        ("original-unawaited", &["--serve", "--scene", "copy"], "violation Copy"),
+        ("feed-past-restore", &["--serve", "--scene", "restore"], "violation Feed"),
+        ("stranger-followed", &["--cluster-scene", "copy"], "violation Copy"),
+    ];
+    for (mutant, options, violation) in scenes {
+        let report = assert_is_noticed(mutant, options);
         assert!(report.contains(violation), "{mutant}: {report}");
     }
 }

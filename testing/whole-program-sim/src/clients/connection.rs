@@ -232,7 +232,13 @@ pub(super) async fn spawn_with_timeout<T: Send + 'static>(
 
 /// Sends one command to a random frontend, follows at most one MOVED redirection, and returns the reply.
 pub(crate) async fn call_owner(run: Arc<Run>, command: String) -> Reply {
-    let reply = call_once(run.clone(), within(0..run.scenario.frontends), command.clone()).await;
+    let frontend = within(0..run.scenario.frontends);
+    call_from(run, frontend, command).await
+}
+
+/// Like [`call_owner`], but begins at this frontend.
+pub(crate) async fn call_from(run: Arc<Run>, frontend: usize, command: String) -> Reply {
+    let reply = call_once(run.clone(), frontend, command.clone()).await;
     match reply.moved_to() {
         Some(frontend) => call_once(run, frontend, command).await,
         None => reply,

@@ -16,6 +16,7 @@ mod indexes;
 pub(crate) mod large;
 pub(crate) mod lifetimes;
 mod messages;
+pub(crate) mod probes;
 pub(crate) mod progress;
 pub(crate) mod quitters;
 pub(crate) mod recovery;

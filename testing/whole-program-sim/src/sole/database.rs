@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tercet_common::home::{Address, Home};
+use tercet_common::home::Home;
 use tercet_os::net::{TcpListener, TcpStream};
 use tercet_worker::store::{Flaw, SILENCE_MAX, StoreError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -23,6 +23,7 @@ use crate::disk::Disk;
 use crate::os::network::{self, ip};
 use crate::os::random::within;
 use crate::scenario::Scenario;
+use crate::scenes::copies::Method;
 use crate::trace::note;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(6);
@@ -67,26 +68,12 @@ impl State {
     }
 }
 
-/// A way of copying a database.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Method {
-    /// A dump is loaded into another database of the same system.
-    DumpBeside,
-    /// A dump is loaded into another system, which happens to give out the same OIDs.
-    DumpElsewhere,
-    /// The server's files are copied, as by a snapshot or a branch, and served at another address.
-    Branch,
-    /// The server is cloned with its machine, so the copy has the same home and the same address.
-    MachineClone,
-}
-
 impl Database {
     pub(super) fn new(scenario: &Scenario, disk: &Disk) -> Self {
-        let home = Home { system: Some(1), database: 1, table: 1, major_version: 18, ..Home::default() };
         Self {
             machine: scenario.worker_machines().start,
             disk: disk.clone(),
-            state: Mutex::new(State::new(home, Notices::default())),
+            state: Mutex::new(State::new(disk.home, Notices::default())),
             commit_millis_max: scenario.commit_millis_max,
             statements: Mutex::default(),
             last_statement: AtomicU64::new(0),
@@ -96,19 +83,10 @@ impl Database {
     /// Returns a copy of this database, whose server runs on `machine`.
     pub(super) fn copy(&self, method: Method, machine: usize, name: &str) -> Self {
         let state = self.state.lock();
-        let reloaded = Home { first_transaction: state.home.first_transaction + 1, ..state.home };
-        let home = match method {
-            Method::DumpBeside => Home { database: 2, table: reloaded.table + 1, ..reloaded },
-            Method::DumpElsewhere => Home { system: Some(2), ..reloaded },
-            Method::Branch => {
-                Home { address: Address { url: 1, port: 1, ..state.home.address }, ..state.home }
-            }
-            Method::MachineClone => state.home,
-        };
         Self {
             machine,
             disk: self.disk.copy(name),
-            state: Mutex::new(State::new(home, state.notices.clone())),
+            state: Mutex::new(State::new(method.home_of_copy(state.home), state.notices.clone())),
             commit_millis_max: self.commit_millis_max,
             statements: Mutex::default(),
             last_statement: AtomicU64::new(0),

@@ -3,7 +3,6 @@
 //! The usual clients work at all processes. The faults come in *scenes*, each of which begins when all processes serve.
 //! Some have a single fault, so that its consequences can be timed. Others have several at once.
 
-mod copies;
 mod database;
 mod faults;
 mod notices;
@@ -11,7 +10,6 @@ mod quitters;
 mod restores;
 mod rollbacks;
 mod server;
-mod settings;
 mod store;
 mod watchers;
 
@@ -32,16 +30,18 @@ use self::rollbacks::Rollback;
 pub(crate) use self::server::Server;
 use crate::clients;
 use crate::clients::connection::call_once;
+use crate::clients::probes::{PROBE_INTERVAL, await_service, write_at};
 use crate::clients::recovery::{self, RECOVERY_TIME};
 use crate::os::clock;
 use crate::os::random::{chance, millis, pick, within};
 use crate::run::{Run, Violation};
+use crate::scenes::copies::{self, Method, Places};
+use crate::scenes::settings;
 use crate::trace::note;
 use crate::world::{Action, Program};
 
-/// How long one probing write is waited for, and the pause before the next.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
-const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+/// The time after the faults in which the clients make their last calls. They know no password.
+const LAST_CALLS_TIME: Duration = Duration::from_secs(10);
 /// How long a stranded holder's successor is waited for. After a restore, there is none until the lock has timed out.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -112,7 +112,7 @@ impl Stage {
             match only.unwrap_or_else(|| self.draw_scene()) {
                 Scene::HandOver => self.hand_over(holder).await,
                 Scene::Strand => {
-                    let old = self.await_service(holder).await?;
+                    let old = await_service(&self.run, holder).await?;
                     self.strand(holder, old, self.interrupt(Outage::Failover)).await;
                 }
                 Scene::Storm => self.storm().await,
@@ -175,25 +175,27 @@ impl Stage {
         self.processes().filter(move |other| *other != machine)
     }
 
-    /// Repeats a write of the key `probe` at this process until one is acknowledged, and returns its unique value.
-    async fn write_at(&self, machine: usize) -> String {
-        loop {
-            let value = self.run.unique().to_string();
-            let probe = call_once(self.run.clone(), machine, format!("SET probe {value}"));
-            if timeout(PROBE_TIMEOUT, probe).await.is_ok_and(|reply| reply.is("OK")) {
-                return value;
-            }
-            sleep(PROBE_INTERVAL).await;
-        }
+    async fn serve_copy(&self, holder: usize) -> Result<(), String> {
+        let run = &self.run;
+        let (process, server) = (run.scenario.copy_frontends().start, run.scenario.copy_workers().start);
+        let copy = |method: Method, places: Places| {
+            let database = Arc::new(self.database.copy(method, server, &format!("copy{}", run.unique())));
+            let copy =
+                Server::new(run, &database, process).with(Arc::new(move |config| places.apply(config)));
+            vec![(server, Program::Database(database)), (process, Program::Serve(copy))]
+        };
+        copies::serve(run, holder, copy).await
+    }
+
+    async fn stand_by_with_other_settings(&self) -> Result<(), String> {
+        sleep(LAST_CALLS_TIME).await;
+        let program =
+            |machine, adjust| Program::Serve(Server::new(&self.run, &self.database, machine).with(adjust));
+        settings::stand_by(&self.run, program).await
     }
 
     async fn write_at_another(&self, machine: usize) {
-        select_all(self.others(machine).map(|other| self.write_at(other).boxed())).await;
-    }
-
-    async fn await_service(&self, machine: usize) -> Result<String, String> {
-        let served = timeout(RECOVERY_TIME, self.write_at(machine)).await;
-        served.map_err(|_| format!("{} still takes no write at {:.4?}", self.name(machine), clock::now()))
+        select_all(self.others(machine).map(|other| write_at(&self.run, other).boxed())).await;
     }
 
     /// Repeats a write of `key` at this process until it is acknowledged.
@@ -210,7 +212,7 @@ impl Stage {
         loop {
             let before = self.database.state.lock().lock;
             for machine in self.processes() {
-                self.await_service(machine).await?;
+                await_service(&self.run, machine).await?;
             }
             if let Some(holder) = self.database.holder().filter(|_| self.database.state.lock().lock == before)
             {

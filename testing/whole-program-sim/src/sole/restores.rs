@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::Stage;
 use crate::clients::feed::Consumer;
 use crate::clients::health;
+use crate::clients::probes::await_service;
 use crate::clients::recovery::retry;
 use crate::os::clock;
 use crate::os::random::{chance, millis};
@@ -76,7 +77,7 @@ impl Stage {
         }
         self.write_key(holder, &consumer.new_key()).await?;
         consumer.catch_up().await;
-        Ok((holder, self.await_service(holder).await?))
+        Ok((holder, await_service(&self.run, holder).await?))
     }
 
     /// Waits for service after a rollback, and checks the feed. Returns the process that holds the lock.

@@ -14,6 +14,7 @@ use super::Database;
 use super::store::RemoteStore;
 use crate::os::network::ip;
 use crate::run::Run;
+use crate::scenes::settings::Adjustment;
 use crate::trace::note;
 use crate::world::Action;
 
@@ -24,10 +25,7 @@ pub(crate) struct Server {
     machine: usize,
     /// What the machine's process hands to its next life, as the text of the real variable.
     earlier: Arc<Mutex<Option<String>>>,
-    /// Changes the scenario's settings to those of this process.
-    adjust: Arc<dyn Fn(&mut Config) + Send + Sync>,
-    /// Whether the process may exit with an error, which is otherwise a violation.
-    may_refuse: bool,
+    adjust: Adjustment,
 }
 
 impl Server {
@@ -38,20 +36,11 @@ impl Server {
             machine,
             earlier: Arc::default(),
             adjust: Arc::new(|_| {}),
-            may_refuse: false,
         }
     }
 
-    pub(super) fn with(self, adjust: impl Fn(&mut Config) + Send + Sync + 'static) -> Self {
-        Self { adjust: Arc::new(adjust), ..self }
-    }
-
-    pub(super) fn refusable(self) -> Self {
-        Self { may_refuse: true, ..self }
-    }
-
-    pub(crate) fn may_refuse(&self) -> bool {
-        self.may_refuse
+    pub(super) fn with(self, adjust: Adjustment) -> Self {
+        Self { adjust, ..self }
     }
 
     /// Runs one life. The earlier one is taken at once, so that every crash loses it.
