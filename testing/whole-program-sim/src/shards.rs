@@ -1,7 +1,8 @@
 //! Directed stories of shards that move or change their number. Each stages the one situation for which a rule of
 //! `docs/protocol/shards.md` exists, by waiting for events and not by chance. The README lists the mutants that they notice.
 //!
-//! A story counts with one key, whose shard is not the leader's. Its increments are judged like those of any client.
+//! A story counts with one key, whose shard is not the leader's if there are several. Its increments are judged like those of
+//! any client.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use futures_util::future::join_all;
+use serde_json::json;
 use tercet_common::{Database, Key, PartitionId};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -18,7 +20,7 @@ use crate::clients::recovery::{RECOVERY_TIME, retry};
 use crate::clients::{health, http};
 use crate::disk::stored_ring;
 use crate::faults::order_at;
-use crate::model::{Command, KeyCommand};
+use crate::model::{Command, KeyCommand, VALUE_SPACING};
 use crate::os::{clock, network};
 use crate::run::{Run, Violation};
 use crate::trace::note;
@@ -51,19 +53,26 @@ pub(crate) enum ShardStory {
     UntrimmedLog,
     /// The leader hears nothing after a frontend's report that its logs are closed.
     StaleReport,
+    /// A slow client completes its upload of a transaction after the only shard has closed its log.
+    LateUpload,
     /// A resharding is given up, so that each frontend gets its shard again.
     GivenUp,
 }
 
 impl ShardStory {
     pub(crate) fn frontends(self) -> usize {
-        if self == Self::UnawareOwner { 3 } else { 2 }
+        match self {
+            Self::UnawareOwner => 3,
+            Self::LateUpload => 1,
+            _ => 2,
+        }
     }
 
     pub(crate) fn shards(self) -> u16 {
         match self {
             Self::UnawareOwner => 3,
             Self::StaleReport => 6,
+            Self::LateUpload => 1,
             _ => 2,
         }
     }
@@ -77,6 +86,7 @@ impl ShardStory {
                 Self::UnappliedLog => stage.leave_log_unapplied().await?,
                 Self::UntrimmedLog => stage.leave_log_untrimmed().await?,
                 Self::StaleReport => stage.delay_reports().await?,
+                Self::LateUpload => stage.upload_late().await?,
                 Self::GivenUp => stage.give_resharding_up().await?,
             }
             stage.count().await?;
@@ -101,7 +111,7 @@ impl Stage {
     async fn set(run: Arc<Run>) -> Result<Self, String> {
         let owners = await_shards(&run, run.scenario.shards.into()).await?;
         let (leader, owner) = (owners[0], owners[owners.len() - 1]);
-        assert_ne!(leader, owner, "the shards are spread in turn");
+        assert!(leader != owner || owners.len() == 1, "the shards are spread in turn");
         Ok(Self { run, leader, owner })
     }
 
@@ -176,10 +186,7 @@ impl Stage {
     async fn delay_reports(&self) -> Outcome {
         self.count().await?;
         let before = stored_ring(&self.run.disks);
-        self.order_shards(2).await;
-        // The workers store their votes only after the leader has heard that every log is closed.
-        let has_voted = || self.run.disks.iter().any(|disk| disk.records().voted_number() > before.epoch.0);
-        self.await_state("the vote on the resharding", has_voted).await?;
+        self.reshard_until_vote(2).await?;
         let wires = [(self.owner, self.leader)];
         self.cut(&wires);
         sleep(SHORT_SILENCE).await;
@@ -192,6 +199,33 @@ impl Stage {
             self.run.report(Violation::Shards, text);
         }
         Ok(())
+    }
+
+    /// Only with one shard can a client hold up a request that is already under way. The tenure waits some seconds for it,
+    /// and then closes its log all the same.
+    async fn upload_late(&self) -> Outcome {
+        self.count().await?;
+        // The first vote is stored well before the majority's, so the transaction comes between the two.
+        self.run.disks[1..]
+            .iter()
+            .for_each(|disk| disk.extra_millis.store(SLOW_DISK_MILLIS, Ordering::Relaxed));
+        let puts = [0, 1]
+            .map(|key| json!({"op": "put", "key": key_name(GROUP, key), "value": VALUE_SPACING.to_string()}));
+        let body = json!({"atomic": true, "operations": puts}).to_string();
+        let steps = [0, 1].map(|key| KeyCommand::Set(key, VALUE_SPACING)).into();
+        let entry = self.run.histories.call(GROUP, Command::Steps { database: 0, steps, connection: None });
+        let mut voted = Ok(());
+        let delay = async {
+            sleep(SHORT_SILENCE).await;
+            voted = self.reshard_until_vote(2).await;
+        };
+        match http::upload(self.owner, "POST", "/v1/batch", &body, delay).await {
+            Some((200, _)) => self.run.histories.answer(entry, vec![Vec::new(); 2]),
+            Some((503, _)) => self.run.histories.refuse(entry),
+            other => return Err(format!("the upload gave {other:?}")),
+        }
+        voted?;
+        await_shards(&self.run, 2).await.map(drop)
     }
 
     async fn give_resharding_up(&self) -> Outcome {
@@ -231,6 +265,15 @@ impl Stage {
         let leader = self.leader;
         tokio::spawn(async move { order_at(leader, "POST", &format!("/admin/shards?count={count}")).await });
         sleep(POLL).await;
+    }
+
+    /// Orders a number of shards, and waits until a worker has stored its vote for that. The leader has then heard that
+    /// every log is closed.
+    async fn reshard_until_vote(&self, count: usize) -> Outcome {
+        let before = stored_ring(&self.run.disks).epoch.0;
+        self.order_shards(count).await;
+        let has_voted = || self.run.disks.iter().any(|disk| disk.records().voted_number() > before);
+        self.await_state("the vote on the resharding", has_voted).await
     }
 
     /// Orders a number of shards until the cluster has it.

@@ -147,6 +147,7 @@ fn every_story_of_shards_passes_and_catches_its_mutants() {
         ("unapplied-log", &["close-unapplied"]),
         ("untrimmed-log", &["close-untrimmed"]),
         ("stale-report", &["closed-by-earlier-tenure", "reshard-without-epochs"]),
+        ("late-upload", &["begin-after-close"]),
         ("given-up", &[]),
     ];
     for (story, mutants) in stories {
