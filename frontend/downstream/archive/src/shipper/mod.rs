@@ -173,6 +173,8 @@ struct Observed {
     claimed_at: Option<UnixMillis>,
     /// The reason why the last upload was not permitted, if it was not.
     denial: Option<Denial>,
+    /// The number of uploads that were not permitted.
+    denials: u64,
     upload_error: Option<String>,
     upkeep_error: Option<String>,
 }
@@ -295,14 +297,16 @@ impl Shipper {
         .boxed()
     }
 
-    /// Waits until the archive has all writes that were acknowledged so far, or an upload has failed.
+    /// Waits until the archive has all writes that were acknowledged so far, or an upload has failed or was denied.
     pub async fn catch_up(&self) {
         let now = UnixMillis::now();
+        let denials = self.observed.borrow().denials;
         // A moment has only the changes of earlier milliseconds.
         sleep(Duration::from_millis(2)).await;
         self.upload_due.notify_one();
         let is_over = |seen: &Observed| {
-            seen.uploaded_until > Some(now) || seen.closed_in.is_some() || seen.upload_error.is_some()
+            let has_failed = seen.upload_error.is_some() || seen.denials > denials;
+            seen.uploaded_until > Some(now) || seen.closed_in.is_some() || has_failed
         };
         let _ = self.observed.subscribe().wait_for(is_over).await;
     }
@@ -357,6 +361,7 @@ impl Shipper {
                 self.upkeep_due.notify_one();
             }
             observed.denial = denial;
+            observed.denials += u64::from(denial.is_some());
         });
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tempfile::tempdir;
@@ -97,6 +98,20 @@ async fn the_archive_goes_on_without_a_gap_after_an_upgrade_a_failover_and_a_mov
         moved.expect(mark).await;
     }
     assert_eq!(super::spans(dir.path()).await, 1);
+}
+
+#[tokio::test]
+async fn a_stop_does_not_wait_until_it_is_known_whether_the_store_is_a_copy() {
+    let dir = tempdir().unwrap();
+    let restarted = start(&original(dir.path()).await, ORIGINAL, 2, None);
+    restarted.push("list", "for the successor");
+    // The cluster's clock stands still, so the decision never comes.
+    let stop = tokio::time::timeout(Duration::from_mins(1), restarted.shipper.catch_up());
+    tokio::select! {
+        () = restarted.shipper.run() => unreachable!("it never ends"),
+        stopped = stop => stopped.unwrap(),
+    }
+    assert_eq!(denial(&restarted).await, Denial::Undecided);
 }
 
 #[tokio::test]
