@@ -96,7 +96,7 @@ pub(crate) enum Violation {
     Copies,
     /// A site was promoted without `--force`, though another one may take writes.
     Promotion,
-    /// A shard moved without cause, or without new epochs.
+    /// A shard moved without cause or without new epochs, or an earlier tenure went on beside the present one.
     Shards,
     /// No standby of `tercet serve` took over in time.
     Takeover,

@@ -79,7 +79,7 @@ pub(crate) struct Scenario {
     pub(crate) has_follower: bool,
     /// Whether the seed runs `tercet serve`.
     pub(crate) has_one_database: bool,
-    /// Whether the store has an archive. A cluster has one only in a scene, or with large values and without
+    /// Whether the store has an archive. A cluster has one only in a scene or a story, or with large values and without
     /// operators' mistakes. `tercet serve` then has a `snapshot-dir` too.
     pub(crate) has_archive: bool,
     /// The plan for further sites, if the seed has any. In such a seed, each site has one shard.
@@ -245,7 +245,8 @@ impl Scenario {
     /// Turns this into the cluster of a story of shards. All wires are equally fast, so that a request reaches its
     /// replicas at one moment.
     pub(crate) fn for_shard_story(self, story: ShardStory) -> Self {
-        Self { latency_units_max: 1, ..self.with_defaults(story.frontends(), 3, story.shards()) }
+        let has_archive = story == ShardStory::GivenUp;
+        Self { latency_units_max: 1, has_archive, ..self.with_defaults(story.frontends(), 3, story.shards()) }
     }
 
     /// Turns this into the cluster of a scene.

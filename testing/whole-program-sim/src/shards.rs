@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::clients::connection::{Connection, Reply};
 use crate::clients::data::key_name;
 use crate::clients::recovery::{RECOVERY_TIME, retry};
-use crate::clients::{health, http};
+use crate::clients::{archive, health, http};
 use crate::disk::stored_ring;
 use crate::faults::order_at;
 use crate::model::{Command, KeyCommand, VALUE_SPACING};
@@ -30,6 +30,7 @@ use crate::world::Action;
 const GROUP: usize = 3;
 /// The pause between two looks at the disks, which is shorter than any step of a resharding.
 const POLL: Duration = Duration::from_millis(1);
+const STATUS_POLL: Duration = Duration::from_millis(50);
 /// The time between a commit on a slow disk and its answer, which is well above [`POLL`].
 const SLOW_DISK_MILLIS: u64 = 20;
 /// A time that is too short for a silent frontend to count as failed.
@@ -55,7 +56,7 @@ pub(crate) enum ShardStory {
     StaleReport,
     /// A slow client completes its upload of a transaction after the only shard has closed its log.
     LateUpload,
-    /// A resharding is given up, so that each frontend gets its shard again.
+    /// A resharding is given up after the leader has closed its log, so it gets its shard again. The archive must go on.
     GivenUp,
 }
 
@@ -229,15 +230,22 @@ impl Stage {
     }
 
     async fn give_resharding_up(&self) -> Outcome {
+        self.count_into_archive().await?;
         self.count().await?;
+        // The leader closes its log while the disks still work. The owner, with a write in its log, is too late for that.
+        self.run.act(self.owner, Action::Pause);
+        self.order_shards(3).await;
+        sleep(SHORT_SILENCE).await;
         let workers = self.run.scenario.worker_machines();
         workers.clone().for_each(|worker| self.run.act(worker, Action::StallDisk));
-        self.order_shards(3).await;
+        self.run.act(self.owner, Action::Resume);
         sleep(GIVE_UP_TIME).await;
         workers.for_each(|worker| self.run.act(worker, Action::ResumeDisk));
-        sleep(LONG_SILENCE).await;
+        if let Ok(cause) = timeout(LONG_SILENCE, self.refusal_of_archive()).await {
+            self.run.report(Violation::Shards, format!("the cluster is refused by its own archive: {cause}"));
+        }
         await_shards(&self.run, 2).await?;
-        self.count().await?;
+        self.count_into_archive().await?;
         self.reshard(1).await
     }
 
@@ -315,6 +323,24 @@ impl Stage {
             Err(format!("no frontend increments the counter at {:.4?}", clock::now()))
         })
         .await
+    }
+
+    /// Increments the counter, and waits until the archive has that.
+    async fn count_into_archive(&self) -> Outcome {
+        self.count().await?;
+        let counted_at = clock::now();
+        retry(Instant::now() + RECOVERY_TIME, || archive::has_caught_up(&self.run, counted_at)).await
+    }
+
+    /// Waits until the status says that the archive belongs to another store, and returns that condition.
+    async fn refusal_of_archive(&self) -> String {
+        loop {
+            let conditions = health::status(self.leader).await.map_or_default(|status| status.conditions);
+            if let Some(condition) = conditions.iter().find(|it| it.name == "NotTheOriginal") {
+                return format!("{condition:?}");
+            }
+            sleep(STATUS_POLL).await;
+        }
     }
 
     /// Checks that the workers would refuse the earlier tenures of every partition.

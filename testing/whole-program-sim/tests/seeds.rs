@@ -148,7 +148,7 @@ fn every_story_of_shards_passes_and_catches_its_mutants() {
         ("untrimmed-log", &["close-untrimmed"]),
         ("stale-report", &["closed-by-earlier-tenure", "reshard-without-epochs"]),
         ("late-upload", &["begin-after-close"]),
-        ("given-up", &[]),
+        ("given-up", &["tenure-resumed"]),
     ];
     for (story, mutants) in stories {
         let (report, has_passed) = simulate(&["--seed", "0", "--shards", story]);
