@@ -208,8 +208,11 @@ pub(super) async fn begin(client: &Client, is_requested: bool, timeout: Duration
             "DO $$ BEGIN IF {} THEN RAISE 'a restore of the schema has begun'; END IF; END $$",
             has_rows(STORE_TABLES)
         ),
-        // The migrations leave several dead versions of each partition's row.
-        "TRUNCATE tercet.partition".to_owned(),
+        // The migrations leave several dead versions of each partition's row. Only TRUNCATE frees them at once, but it
+        // would wait for a running dump.
+        "DO $$ BEGIN LOCK tercet.partition NOWAIT; TRUNCATE tercet.partition; \
+         EXCEPTION WHEN lock_not_available THEN DELETE FROM tercet.partition; END $$"
+            .to_owned(),
     ];
     statements.extend(LEFT_OVER.map(|table| format!("DELETE FROM tercet.{table}")));
     statements.extend([RESTORE_MISSING_ROWS, seal::REPLACE].map(str::to_owned));
