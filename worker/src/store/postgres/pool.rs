@@ -88,20 +88,19 @@ impl Connector {
             }
         };
         let (client, driver) = connect_within(&self.target, ended).await?;
-        Ok(client.into_pooled(driver))
+        let client = client.into_pooled(driver);
+        // A pooler at its limit makes a new client wait.
+        match tokio::time::timeout(self.target.connect_timeout, self.set_up(&client)).await {
+            Ok(set) => set.map(|()| client),
+            Err(_) => Err(StoreError::Unreachable("connecting took too long".into())),
+        }
     }
 
     /// Gives a connection the settings of this pool's role. It may have had those of the other role.
     async fn set_up(&self, client: &Client) -> Result<(), StoreError> {
-        let settings = async {
-            let reset = client.batch_execute("RESET default_transaction_read_only");
-            tokio::try_join!(biased; reset, set_up(client, self.role, &self.target))
-        };
-        // A pooler at its limit makes a new client wait.
-        match tokio::time::timeout(self.target.connect_timeout, settings).await {
-            Ok(set) => set.map(drop).map_err(|error| statement_error(&error)),
-            Err(_) => Err(StoreError::Unreachable("connecting took too long".into())),
-        }
+        let reset = client.batch_execute("RESET default_transaction_read_only");
+        let set = tokio::try_join!(biased; reset, set_up(client, self.role, &self.target));
+        set.map(drop).map_err(|error| statement_error(&error))
     }
 }
 
@@ -113,10 +112,10 @@ impl Manager for Connector {
         Box::pin(async {
             let handed_over = self.handed_over.lock().take();
             let client = match handed_over {
-                Some(client) => client,
+                // This may be the last connection, so the short deadline for new ones must not end it.
+                Some(client) => self.set_up(&client).await.map(|()| client)?,
                 None => self.connect().await?,
             };
-            self.set_up(&client).await?;
             self.tenancy.admit(&client).await?;
             Ok(client)
         })
