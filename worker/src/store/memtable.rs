@@ -260,6 +260,11 @@ impl Memtable {
         self.rows == 0
     }
 
+    /// The total weight of the rows, in bytes.
+    pub(super) fn weight(&self) -> usize {
+        self.bytes
+    }
+
     pub(super) fn log_bytes(&self) -> usize {
         self.log_bytes
     }

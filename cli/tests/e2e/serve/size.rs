@@ -58,6 +58,35 @@ async fn long_a_cache_whose_maxmemory_does_not_fit_takes_every_write_and_shows_o
     assert!(shown.bytes > LIMIT * 2 / 5, "too much was evicted: {shown:?}");
 }
 
+/// MSET is acknowledged once it is in the transaction log, where short keys take a third of their later room.
+#[tokio::test]
+#[ignore = "long: fills a database with short keys"]
+async fn long_a_bulk_load_of_transactions_is_refused_in_time_for_its_logged_keys_to_fit() {
+    let server = TestPostgres::start(&[]);
+    let (serve, application) = start(&server).await;
+    let load = async |writer: usize| {
+        let (mut client, mut value) = (Client::connect(serve.resp).await, [0; 100]);
+        rand::fill(&mut value);
+        for batch in 0..1_000 {
+            let keys = Vec::from_iter((0..250).map(|nth| format!("{writer}:{batch}:{nth}")));
+            let pairs = keys.iter().flat_map(|key| [key.as_bytes(), &value]);
+            let words = Vec::from_iter([b"MSET".as_slice()].into_iter().chain(pairs));
+            if matches!(client.call(&words).await, Reply::Error(error) if error.starts_with("OOM")) {
+                break;
+            }
+        }
+    };
+    tokio::join!(load(0), load(1), load(2), load(3));
+    let keys: i64 = serve.ask("DBSIZE").await.parse().unwrap();
+    eventually("all keys are in the table", async || {
+        let stored = application.query_one("SELECT count(*) FROM tercet.entry WHERE database = 0", &[]).await;
+        (stored.unwrap().get::<_, i64>(0) >= keys).then_some(())
+    })
+    .await;
+    assert_within_limit(&application).await;
+    assert!(keys > 100_000, "only {keys} keys were taken");
+}
+
 #[tokio::test]
 #[ignore = "long: fills a database twice"]
 async fn long_the_room_that_a_long_transaction_has_taken_returns_for_values_of_another_size() {

@@ -294,7 +294,12 @@ impl Transactor {
     /// Recovers the transaction log and runs transactions, for as long as it is polled. The cluster
     /// must have formed. `hurry` is called under the mutex whenever a checkpoint waits for the spool. `prepare` runs
     /// between the recovery and the first client.
-    pub(crate) async fn run(self: &Arc<Self>, hurry: impl Fn(Awaited), prepare: impl Future<Output = ()>) {
+    pub(crate) async fn run(
+        self: &Arc<Self>,
+        limits: LogLimits,
+        hurry: impl Fn(Awaited),
+        prepare: impl Future<Output = ()>,
+    ) {
         let open = async {
             // No transaction begins before the log is recovered.
             while let Err(error) = self.load_numbering().await {
@@ -304,7 +309,7 @@ impl Transactor {
             prepare.await;
             self.context.readiness.open();
         };
-        tokio::join!(biased; self.take_turns(hurry), open);
+        tokio::join!(biased; self.take_turns(limits, hurry), open);
     }
 
     async fn load_numbering(self: &Arc<Self>) -> Result<(), OpError> {
@@ -314,13 +319,13 @@ impl Transactor {
         Ok(())
     }
 
-    async fn take_turns(&self, hurry: impl Fn(Awaited)) {
+    async fn take_turns(&self, limits: LogLimits, hurry: impl Fn(Awaited)) {
         let Context { config, me, origin, hub, numbering, .. } = &*self.context;
         let Some(mut inbox) = self.inbox.lock().take() else { return };
         let sender = self.events.clone();
         let sender = Arc::new(move |event| sender.send(event));
         let mut transactions =
-            Transactions::new(*me, numbering.names(), &self.cores.tuning(), LogLimits::default(), sender);
+            Transactions::new(*me, numbering.names(), &self.cores.tuning(), limits, sender);
         transactions.use_holders(true);
         if config.archive.is_some() {
             transactions.open_tap();
@@ -410,7 +415,7 @@ mod tests {
         assert_eq!((refusal(), transactor.is_running()), (Some(OpError::STARTING), false));
 
         shard.form();
-        let mut run = Box::pin(transactor.run(drop, async {}));
+        let mut run = Box::pin(transactor.run(LogLimits::default(), drop, async {}));
         assert_eq!(run.as_mut().now_or_never(), None);
         assert_eq!((refusal(), transactor.is_running()), (Some(OpError::Loading(Loading::Recovering)), true));
 

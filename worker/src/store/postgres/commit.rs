@@ -227,7 +227,7 @@ impl<'a> Routes<'a> {
         };
         let is_disk_tight = session.monitor.with_reserve(|reserve| reserve.is_within(REDO_DISK_BYTES));
         let memtable = session.redo.memtable();
-        let may_log = limit::allows_log(&session.target, memtable.log_bytes());
+        let may_log = limit::allows_log(&session.target, &memtable);
         for write in &batch.rows {
             let Write { place, row, known, replaces_damage } = write;
             ballot_numbers(row.ballot)?;

@@ -7,6 +7,7 @@ use tokio::time::sleep;
 
 use super::super::StoreError;
 use super::super::allowance::{Allowance, Counted, Packing, Sizes, Survey};
+use super::super::memtable::Memtable;
 use super::connect::Target;
 use super::journal::checkpoint::{self, Retention};
 use super::monitor::Monitor;
@@ -62,10 +63,16 @@ pub(super) fn check(monitor: &Monitor) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Whether a redo log of this size may take further rows. Otherwise a burst of writes to a few keys would use up a small
-/// limit.
-pub(super) fn allows_log(target: &Target, log_bytes: usize) -> bool {
-    target.bytes_max.is_none_or(|limit| (log_bytes as u64) < limit / REDO_PARTS)
+/// Returns the room that the redo log's rows take: in the log or, if that is more, once they are in the table. Short rows
+/// take three times as much there.
+pub(super) fn logged_bytes(memtable: &Memtable) -> u64 {
+    let rows = Counted { keys: memtable.len() as u64, bytes: memtable.weight() as u64 };
+    rows.usual_bytes().max(memtable.log_bytes() as u64)
+}
+
+/// Whether the redo log may take further rows. Otherwise a burst of writes would use up a small limit.
+pub(super) fn allows_log(target: &Target, memtable: &Memtable) -> bool {
+    target.bytes_max.is_none_or(|limit| logged_bytes(memtable) < limit / REDO_PARTS)
 }
 
 /// Returns the journal's retention, shortened so that the journal takes only a small part of the limit.

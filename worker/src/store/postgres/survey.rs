@@ -12,7 +12,7 @@ use super::columns::size_at;
 use super::connect::within;
 use super::read::query;
 use super::vacuum::BULK_TIMEOUT;
-use super::{Session, count};
+use super::{Session, count, limit};
 
 /// The query for the space that live rows take: in each [`Area`], and for the clients' keys. It ends with the number and
 /// the size of those keys. It reads all rows of `tercet.entry`, but no value that is stored outside them.
@@ -88,7 +88,7 @@ pub(super) async fn from_outside(client: &Client, timeout: Duration) -> Result<S
 /// have stopped.
 pub(super) async fn files(session: &Session) -> Result<Files, StoreError> {
     let [rows, values, pieces, indexes, rest] = numbers(query(session, &file_sizes(), &[]).await?.first())?;
-    let logged = session.redo.memtable().log_bytes() as u64;
+    let logged = limit::logged_bytes(&session.redo.memtable());
     Ok(Files { areas: [rows, values, pieces], indexes, rest: rest + logged })
 }
 

@@ -7,7 +7,9 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tercet_coordinator::Coordinator;
+use tercet_core::transactions::LogLimits;
 use tercet_membership::MembershipHandle;
+use tercet_monitoring::limit::LimitReport;
 use tercet_ring::RingConfig;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -19,6 +21,9 @@ use crate::healing::sweeper;
 use crate::health;
 
 const CLEANUP_RETRY: Duration = Duration::from_secs(1);
+/// A segment of the transaction log weighs at most one part in this many of the data that a single database has room for.
+/// The log holds several segments, whose keys take three times as much in the tables, and count only once they are there.
+const SEGMENT_PARTS: u64 = 128;
 
 /// Runs the shard's background work until the returned future is dropped. The tasks that it spawns on `tasks` go on
 /// until `stopped` is cancelled.
@@ -63,6 +68,17 @@ impl Cluster {
     /// Recovers the transaction log and runs transactions, for as long as it is polled. The cluster
     /// must have formed.
     pub(crate) async fn run_transactions(&self) {
-        self.transactor.run(|awaited| self.archive.hurry(awaited), self.home.settle()).await;
+        let members = self.membership.members_now();
+        let limits = log_limits(members.workers.iter().find_map(|worker| worker.seen.as_ref()?.report.limit));
+        self.transactor.run(limits, |awaited| self.archive.hurry(awaited), self.home.settle()).await;
     }
+}
+
+/// Returns the limits of the transaction log. Its keys must fit into a database that has become full meanwhile.
+fn log_limits(database: Option<LimitReport>) -> LogLimits {
+    let usual = LogLimits::default();
+    let part = |report: LimitReport| usize::try_from(report.data_bytes_max / SEGMENT_PARTS).ok();
+    let segment_max =
+        database.and_then(part).unwrap_or(usize::MAX).clamp(2 * usual.batch_max, usual.segment_max);
+    LogLimits { segment_max, ..usual }
 }
