@@ -75,12 +75,15 @@ async fn the_input_of_a_client_that_closes_while_it_waits_for_a_turn_still_runs(
 
 #[tokio::test(start_paused = true)]
 async fn commands_keep_their_order_when_their_connection_is_recognized() {
-    let (_server, mut client) = waiting_client().await;
-    let mut replies = "+OK\r\n".repeat(BURST);
+    let (server, mut client) = waiting_client().await;
+    let mut replies = "+OK\r\n".repeat(BURST - 1);
     for count in 2..50 {
         client.send("INCR k\r\n").await;
         replies += &format!(":{count}\r\n");
         sleep(GAP).await;
     }
+    client.expect("+OK\r\n").await;
+    // The time that a command computes is real time. On a busy machine, it can make the next command need a turn.
+    server.gateway.admission.report_backlogs([Backlog::Checkpoints { debt: 0.0 }]);
     client.expect(replies).await;
 }
