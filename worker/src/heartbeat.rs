@@ -34,6 +34,9 @@ use crate::symptoms::{Absences, Symptoms};
 
 /// Short, because a restarted frontend should serve within 3 s and needs heartbeats for that.
 const RECONNECT_WAIT_MAX: Duration = Duration::from_millis(500);
+/// How long a frontend that has ended a stream may be away before that is worth a warning. `tercet serve` stops its
+/// frontend first, and its worker within this time.
+const QUIET_ABSENCE: Duration = Duration::from_secs(2);
 
 type Probe = Pin<Box<dyn Future<Output = Result<Duration, StoreError>> + Send>>;
 
@@ -202,6 +205,7 @@ impl Streams {
         let policy = BackoffPolicy::new(Duration::from_millis(50), RECONNECT_WAIT_MAX, 0.5);
         let mut backoff = policy.start(rand::random());
         let mut reported = None;
+        let mut quiet_until = Instant::now();
         loop {
             let mut registered = false;
             let status = match self.beat_once(&frontend, &mut registered).await {
@@ -212,13 +216,15 @@ impl Streams {
                 self.heard.absences.lock().insert(address_of(&frontend), Instant::now());
                 backoff.reset();
                 reported = None;
+                quiet_until = Instant::now() + QUIET_ABSENCE;
+                info!(frontend = name, code = ?status.code(), error = status.message(), "the heartbeat stream has ended");
             }
             // It keeps calling, so that every frontend can name it.
             if life::is_refused_as_clone(&status) && !self.engine.is_clone.swap(true, Ordering::Relaxed) {
                 error!(reason = status.message(), "this worker serves nobody until it is restarted");
                 self.beats.send_modify(|beat| beat.is_clone = true);
             }
-            if reported.replace(status.code()) == Some(status.code()) {
+            if Instant::now() < quiet_until || reported.replace(status.code()) == Some(status.code()) {
                 debug!(frontend = name, code = ?status.code(), error = status.message(), "no heartbeat");
             } else {
                 warn!(frontend = name, code = ?status.code(), error = status.message(), "cannot send heartbeats; will try again");
