@@ -138,8 +138,8 @@ async fn a_limit_saves_and_a_password_are_set_while_it_runs() {
 
 /// There are more keys than the frontend compares, so single replicas list the candidates.
 #[tokio::test]
-#[ignore = "slow: starts a cluster of its own"]
-async fn a_full_cache_keeps_the_keys_in_use_and_stays_near_its_limit() {
+#[ignore = "long: takes minutes"]
+async fn long_a_full_cache_keeps_the_keys_in_use_and_stays_near_its_limit() {
     const KEYS: u64 = 18_000;
     const LIMIT: u64 = KEYS * 200;
     let cluster = Cluster::start_with_env(&["--workers=4"], &[]).await;

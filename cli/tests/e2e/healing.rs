@@ -61,8 +61,8 @@ async fn a_worker_is_ready_for_the_next_restart_only_once_it_has_caught_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: starts a cluster of its own"]
-async fn deletions_have_tombstones_collected_without_waiting_for_a_comparison() {
+#[ignore = "long: takes minutes"]
+async fn long_deletions_have_tombstones_collected_without_waiting_for_a_comparison() {
     let cluster = Cluster::start(&["--workers=3"]).await;
     let mut redis = cluster.redis().await;
     // The keys share one partition, so routine comparisons alone would cause one collection an hour.

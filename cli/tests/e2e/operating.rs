@@ -81,8 +81,8 @@ async fn a_backup_under_load_stands_for_one_moment() {
 }
 
 #[tokio::test]
-#[ignore = "slow: starts a cluster of its own"]
-async fn an_export_of_full_partitions_is_right_beside_a_stale_replica_and_the_log() {
+#[ignore = "long: takes minutes"]
+async fn long_an_export_of_full_partitions_is_right_beside_a_stale_replica_and_the_log() {
     let (cluster, dir) = (Cluster::start(&["--workers=3"]).await, directory());
     let (mut redis, mut model) = (cluster.redis().await, BTreeMap::new());
     // The tags lie in neighbouring partitions, of which each fills more than two pages.

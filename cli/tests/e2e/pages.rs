@@ -70,8 +70,8 @@ async fn pages(cluster: &Cluster, event: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: starts a cluster of its own"]
-async fn values_in_pages_survive_eviction_sweeps_and_a_crash() {
+#[ignore = "long: takes minutes"]
+async fn long_values_in_pages_survive_eviction_sweeps_and_a_crash() {
     if tercet_harness::tools::skip_without("redis-server") {
         return;
     }

@@ -149,8 +149,8 @@ impl Machines {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: starts a cluster of its own"]
-async fn the_walk_throughs_bring_the_keys_back() {
+#[ignore = "long: takes minutes"]
+async fn long_the_walk_throughs_bring_the_keys_back() {
     let archive = directory();
     let url = archive.path().to_str().unwrap();
     let machines = Machines::new(Cluster::start(&["--workers", "3", "--archive", url]).await).unwrap();
