@@ -74,14 +74,15 @@ pub(super) fn delete(key: &[u8]) -> Cmd {
 /// Returns the commands that rebuild a stream. Its groups, consumers and pending entries go first, as a stream without
 /// entries, because only RESTORE can recreate them exactly.
 fn stream_pieces<'a>(key: &'a [u8], stream: &'a Stream) -> Commands<'a> {
+    let StreamCounters { last_id, max_deleted_id, entries_added } = stream.counters();
     let mut groups = stream.clone();
     groups.trim(groups.len());
-    groups.set_counters(Stream::default().counters());
+    // The count of added entries stays, because a payload limits each group's count to it.
+    groups.set_counters(StreamCounters { entries_added, ..Stream::default().counters() });
     let groups = on("RESTORE", key, (0, &rdb::dump(&Value::Stream(groups.into()))[..]));
     let entries = stream.range(StreamId::MIN..=StreamId::MAX).map(|entry| {
         on("XADD", key, (entry.id.to_string(), entry.words().map(Vec::from).collect::<Vec<_>>()))
     });
-    let StreamCounters { last_id, max_deleted_id, entries_added } = stream.counters();
     let counters =
         (last_id.to_string(), "ENTRIESADDED", entries_added, "MAXDELETEDID", max_deleted_id.to_string());
     Box::new(std::iter::once(groups).chain(entries).chain([on("XSETID", key, counters)]))

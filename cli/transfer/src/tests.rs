@@ -107,6 +107,7 @@ fn collections_larger_than_the_largest_value_are_restored() {
         }
     }
     source.run("XADD stream IDMP producer message * a 1");
+    source.run("XGROUP CREATE stream counted $ ENTRIESREAD 7");
     assert_eq!(source.run("XNACK stream group FAIL IDS 2 3-1 2-1 FORCE"), Value::Int(2));
     source.run("SETRANGE too-long 200000 x");
     backup(&mut source.client, dir.path()).unwrap();

@@ -23,7 +23,7 @@ pub const AFTER_7_2: &[Difference] = &[
     },
     Difference {
         about: "XINFO: how many entries a group has read, and its lag",
-        reason: "are counted as in Redis 7.2; later servers cap ENTRIESREAD, and each estimates in its own way",
+        reason: "never count more than was added, as in Redis 8.12; each server estimates the rest in its own way",
         explains: |e| {
             let ignored = [&RADIX_TREE[..], &unused_fields(e), &["entries-read", "lag"]].concat();
             same_info_without(e, &ignored)

@@ -15,7 +15,7 @@ use super::codec::{Cursor, Reader, push_number, push_string};
 use super::write::Form;
 use super::{RestoreError, Trailers, kind, listpack, receipts};
 use crate::parse_i64;
-use crate::stream::added_up_to;
+use crate::stream::{added_up_to, capped};
 
 const FLAG_DELETED: i64 = 1;
 const FLAG_SAME_FIELDS: i64 = 2;
@@ -244,7 +244,8 @@ fn pack(entries: &[(StreamId, Vec<Bytes>)], trailers: Trailers) -> Option<(Strea
 fn push_group(out: &mut Vec<u8>, kind: u8, stream: &Stream, group: &Group) {
     push_string(out, &group.name);
     push_id(out, group.last_delivered_id);
-    push_number(out, group.entries_read.unwrap_or(UNKNOWN));
+    // A stream that RESTORE, an import or an earlier release has stored may count more.
+    push_number(out, capped(stream, group.entries_read).unwrap_or(UNKNOWN));
     let pending = stream.pending_from(group.number, StreamId::MIN);
     push_number(out, pending.len() as u64);
     for pending in pending {

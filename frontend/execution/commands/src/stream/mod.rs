@@ -30,7 +30,7 @@ mod xtrim;
 use tercet_common::value::Stream;
 
 pub(crate) use self::idempotence::{DURATION_SECS_MAX, RECEIPTS_MAX};
-pub(crate) use self::progress::added_up_to;
+pub(crate) use self::progress::{added_up_to, capped};
 pub(crate) use self::xreadgroup::next_claim;
 use super::{Category, Command, CommandError, View};
 

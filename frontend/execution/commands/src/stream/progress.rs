@@ -6,8 +6,13 @@
 
 use tercet_common::value::{Group, Stream, StreamId};
 
-/// Returns the number of entries that a group has yet to read, if that is known. A client may set counters
-/// that make it negative.
+/// Limits a group's count of entries read to the entries that were ever added. Redis 8.12 refuses a whole file in which
+/// one group has read more.
+pub(crate) fn capped(stream: &Stream, entries_read: Option<u64>) -> Option<u64> {
+    entries_read.map(|read| read.min(stream.counters().entries_added))
+}
+
+/// Returns the number of entries that a group has yet to read, if that is known.
 pub(super) fn lag(stream: &Stream, group: &Group) -> Option<i64> {
     let added = stream.counters().entries_added;
     if added == 0 || stream.is_empty() {
@@ -18,7 +23,7 @@ pub(super) fn lag(stream: &Stream, group: &Group) -> Option<i64> {
     }
     let counted = group.entries_read.filter(|_| !has_holes_after(stream, group.last_delivered_id));
     let read = counted.or_else(|| added_up_to(stream, group.last_delivered_id))?;
-    Some(added.wrapping_sub(read) as i64)
+    i64::try_from(added.saturating_sub(read)).ok()
 }
 
 /// Returns the group's count of entries read after it has delivered its next entry, which has this id.
@@ -26,7 +31,7 @@ pub(super) fn lag(stream: &Stream, group: &Group) -> Option<i64> {
 pub(super) fn read_after(stream: &Stream, group: &Group, id: StreamId) -> Option<u64> {
     let is_sure = !is_behind_all(stream, group) && !has_holes_after(stream, group.last_delivered_id);
     let counted = group.entries_read.filter(|_| is_sure).map(|read| read.saturating_add(1));
-    counted.or_else(|| added_up_to(stream, id))
+    capped(stream, counted.or_else(|| added_up_to(stream, id)))
 }
 
 /// Returns the number of entries that were ever added to the stream with ids up to and including `id`.
@@ -125,6 +130,18 @@ mod tests {
         check(&mut store, ":4", ":1");
         store.script("xtrim s maxlen 0 => :2");
         check(&mut store, ":4", ":0");
+    }
+
+    #[test]
+    fn no_command_lets_a_group_have_read_more_than_was_added() {
+        check(&mut store("xgroup create s g 3 entriesread 9 => +OK"), ":5", ":0");
+        let mut store = store("xgroup create s g 0 => +OK");
+        store.script("xgroup setid s g 3 entriesread 9 => +OK");
+        check(&mut store, ":5", ":0");
+        read(&mut store, 9);
+        check(&mut store, ":5", ":0");
+        store.script("xtrim s maxlen 2 => :3\n xsetid s 5 entriesadded 2 => +OK");
+        check(&mut store, ":2", ":0");
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tercet_common::value::{Group, Stream, StreamId};
 
-use super::{ROW, group, id};
+use super::{ROW, group, id, progress};
 use crate::help::help;
 use crate::{
     Args, Call, Category, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips,
@@ -141,7 +141,8 @@ fn parse_create(mut args: Args) -> Result<Call, CommandError> {
             existing(view)?;
         }
         let id = position.id(view.stream(0)?)?;
-        if view.stream_mut(0)?.create_group(name.clone(), id, entries_read) {
+        let stream = view.stream_mut(0)?;
+        if stream.create_group(name.clone(), id, progress::capped(stream, entries_read)) {
             view.notify(0, Event::stream("xgroup-create"));
             return Ok(Reply::OK);
         }
@@ -160,7 +161,9 @@ fn parse_set_id(mut args: Args) -> Result<Call, CommandError> {
     Ok(Call::update(key, move |view| {
         let group = existing_group(view, &name)?;
         let last_delivered_id = position.id(view.stream(0)?)?;
-        view.stream_mut(0)?.update_group(Group { last_delivered_id, entries_read, ..group });
+        let stream = view.stream_mut(0)?;
+        let entries_read = progress::capped(stream, entries_read);
+        stream.update_group(Group { last_delivered_id, entries_read, ..group });
         view.notify(0, Event::stream("xgroup-setid"));
         Ok(Reply::OK)
     })

@@ -1,8 +1,8 @@
 //! The command XSETID.
 
-use tercet_common::value::{Stream, StreamCounters, StreamId};
+use tercet_common::value::{Group, Stream, StreamCounters, StreamId};
 
-use super::{ROW, existing_mut, id};
+use super::{ROW, existing_mut, id, progress};
 use crate::{Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static XSETID: Command = Command {
@@ -40,7 +40,11 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
     args.finish()?;
     Ok(Call::update(key, move |view| {
         let stream = existing_mut(view)?;
-        stream.set_counters(wanted.counters(stream)?);
+        let (old, new) = (stream.counters(), wanted.counters(stream)?);
+        stream.set_counters(new);
+        if new.entries_added < old.entries_added {
+            cap_groups(stream);
+        }
         view.notify(0, Event::stream("xsetid"));
         Ok(Reply::OK)
     })
@@ -73,6 +77,16 @@ impl Wanted {
         };
         let entries_added = self.entries_added.unwrap_or(old.entries_added);
         Ok(StreamCounters { last_id: self.last_id, max_deleted_id, entries_added })
+    }
+}
+
+/// Lowers the count of each group that has read more entries than the stream now says were added.
+fn cap_groups(stream: &mut Stream) {
+    for group in Vec::from_iter(stream.groups()) {
+        let entries_read = progress::capped(stream, group.entries_read);
+        if entries_read != group.entries_read {
+            stream.update_group(Group { entries_read, ..group });
+        }
     }
 }
 
