@@ -111,6 +111,8 @@ base.loadstring = base.load
 for name, library in pairs(libraries) do
   base[name] = read_only(library)
 end
+-- Valkey's name for the same table.
+base.server = base.redis
 strict(base)
 
 local function eval(chunk, KEYS, ARGV)
@@ -120,8 +122,9 @@ local function eval(chunk, KEYS, ARGV)
   return is_fine, value
 end
 
--- A library's functions are made anew for each call. While it is loaded it sees `redis` only.
-local loading = strict({redis = read_only(strict(loading_redis))})
+-- A library's functions are made anew for each call. While it is loaded it sees only `redis`, under both names.
+local loading_api = read_only(strict(loading_redis))
+local loading = strict({redis = loading_api, server = loading_api})
 
 local function load_library(chunk)
   scope.__index = loading

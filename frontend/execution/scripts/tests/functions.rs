@@ -52,6 +52,17 @@ fn functions_get_keys_and_arguments() {
 }
 
 #[test]
+fn server_is_another_name_for_redis() {
+    let get = "server.call('get', 'text')";
+    assert_eq!(
+        support::eval(&mut sandbox(), &format!("return {{{get}, server == redis}}")),
+        r#"["abc", :1]"#
+    );
+    let library = load(&format!("#!lua name=a\nserver.register_function('f', function() return {get} end)"));
+    assert_eq!(call(&library.unwrap(), "f"), r#""abc""#);
+}
+
+#[test]
 fn invalid_libraries_get_the_errors_of_redis() {
     let registering = "ERR Error registering functions: ERR ";
     for (text, error) in [
