@@ -1,4 +1,4 @@
-//! The files of a source. Each can be read several times, and is unpacked if it is gzipped.
+//! The files of a source. Each can be read several times, and is unpacked if gzip or Valkey has compressed it.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -9,13 +9,16 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use flate2::read::MultiGzDecoder;
+use lz4_flex::frame::FrameDecoder;
 use tercet_commands::rdb::file::FileError;
 use tercet_settings::text;
 
 use crate::Input;
 use crate::aof::manifest;
 
-const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+/// The header before the LZ4 frame of an RDB file that Valkey has compressed as a whole: a name, a version, the codec,
+/// a reserved byte and the kind of content.
+const VALKEY_LZ4_HEADER: &[u8] = b"VCS\x01\x01\x00\x01";
 const DRAGONFLY_EXTENSION: &str = "dfs";
 const MANIFEST_EXTENSION: &str = "manifest";
 /// The size limit of an AOF manifest, in bytes. It is enough for about ten thousand files.
@@ -30,7 +33,28 @@ pub struct Part {
     /// The size of the stored file in bytes when it was opened. Reading stops there, because a running Redis may go on
     /// appending.
     pub(crate) len: u64,
-    is_gzipped: bool,
+    compression: Option<Compression>,
+}
+
+#[derive(Clone, Copy)]
+enum Compression {
+    Gzip,
+    ValkeyLz4,
+}
+
+impl Compression {
+    /// Tells the compression from the first bytes of a file. Fails for one that Tercet cannot unpack.
+    fn of(start: &[u8]) -> io::Result<Option<Self>> {
+        match start {
+            [0x1f, 0x8b, ..] => Ok(Some(Self::Gzip)),
+            VALKEY_LZ4_HEADER => Ok(Some(Self::ValkeyLz4)),
+            [b'V', b'C', b'S', ..] => Err(io::Error::other(
+                "Valkey has compressed it with something other than LZ4: set its rdbcompression to yes or lz4 and save \
+                 again, or import from the running server",
+            )),
+            _ => Ok(None),
+        }
+    }
 }
 
 impl Part {
@@ -68,14 +92,14 @@ impl Part {
         let len = data.seek(io::SeekFrom::End(0))?;
         let mut start = Vec::new();
         data.rewind()?;
-        (&mut data).take(GZIP_MAGIC.len() as u64).read_to_end(&mut start)?;
-        Ok(Self { name: name.to_owned(), data: Box::new(data), len, is_gzipped: start == GZIP_MAGIC })
+        (&mut data).take(VALKEY_LZ4_HEADER.len() as u64).read_to_end(&mut start)?;
+        Ok(Self { name: name.to_owned(), data: Box::new(data), len, compression: Compression::of(&start)? })
     }
 
-    /// Returns the part's name for messages, with a note if it is gzipped. Positions in those messages count unpacked
+    /// Returns the part's name for messages, with a note if it is compressed. Positions in those messages count unpacked
     /// bytes, and text as UTF-8.
     pub(crate) fn label(&self) -> String {
-        if self.is_gzipped { format!("{} (unpacked)", self.name) } else { self.name.clone() }
+        if self.compression.is_some() { format!("{} (unpacked)", self.name) } else { self.name.clone() }
     }
 
     /// Reads from the start, and reports each number of stored bytes read to `progress`.
@@ -84,11 +108,14 @@ impl Part {
         progress: &'a dyn Fn(u64),
     ) -> io::Result<Input<Box<dyn Read + 'a>>> {
         self.data.rewind()?;
-        let stored = Reporting((&mut self.data).take(self.len), progress);
-        Ok(Input::new(if self.is_gzipped {
-            text::decode(Gunzip(MultiGzDecoder::new(stored)))?
-        } else {
-            text::decode(stored)?
+        let mut stored = Reporting((&mut self.data).take(self.len), progress);
+        Ok(Input::new(match self.compression {
+            None => text::decode(stored)?,
+            Some(Compression::Gzip) => text::decode(Unpacking(MultiGzDecoder::new(stored), "gzip"))?,
+            Some(Compression::ValkeyLz4) => {
+                stored.read_exact(&mut [0; VALKEY_LZ4_HEADER.len()])?;
+                Box::new(Unpacking(FrameDecoder::new(stored), "LZ4"))
+            }
         }))
     }
 }
@@ -126,14 +153,17 @@ impl<R: Read> Read for Reporting<'_, R> {
     }
 }
 
-/// A gzip decoder whose errors say that the compressed file is cut off or damaged.
-struct Gunzip<R>(MultiGzDecoder<R>);
+/// A decoder and the name of its format. Its errors say that the compressed file is cut off or damaged.
+struct Unpacking<R>(R, &'static str);
 
-impl<R: Read> Read for Gunzip<R> {
+impl<R: Read> Read for Unpacking<R> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        self.0.read(out).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => io::Error::other("the gzip file is cut off"),
-            io::ErrorKind::InvalidInput => io::Error::other(format!("the gzip file is damaged: {error}")),
+        let Self(decoder, format) = self;
+        decoder.read(out).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => io::Error::other(format!("the {format} file is cut off")),
+            io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData => {
+                io::Error::other(format!("the {format} file is damaged: {error}"))
+            }
             _ => error,
         })
     }

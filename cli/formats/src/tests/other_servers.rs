@@ -1,8 +1,10 @@
-//! What Redis Enterprise, KeyDB and Dragonfly add to files, payloads and the replication stream. The bytes are built
-//! here, after the code with which those servers write them.
+//! What Redis 8.12, Valkey 9.2, Redis Enterprise, KeyDB and Dragonfly add to files, payloads and the replication stream.
+//! The bytes are built here, after the code with which those servers write them.
 
+use std::io::Write;
 use std::path::Path;
 
+use lz4_flex::frame::{BlockMode, FrameEncoder, FrameInfo};
 use tercet_commands::Limits;
 use tercet_commands::rdb::restore;
 
@@ -39,6 +41,7 @@ fn hints_between_a_key_and_its_expiry_are_skipped() {
     for (version, hint) in [
         (12, &b"\x6b\x40\x43"[..]),
         (12, b"\x79\x7f\xff"),
+        (17, b"\xf1"),
         (9, &timestamp),
         (9, b"\xdc\x01\0\0\0"),
         (9, b"\xdc\x03\0\0\0\x2a\0\0\0"),
@@ -119,6 +122,47 @@ fn other_types_of_keydb_and_dragonfly_are_skipped_by_name() {
             assert!(check(&[&cut]).err().unwrap().contains("cut off"), "{name} at {len}");
         }
     }
+}
+
+#[test]
+fn new_types_of_redis_and_valkey_are_skipped_by_name() {
+    let earliest = &4_102_444_800_123_u64.to_le_bytes()[..];
+    for (version, value, name) in [
+        (17, b"\x21\x01k\x09\x03abc".to_vec(), "a compressed bitmap"),
+        (
+            17,
+            [b"\x22\x01k", earliest, b"\x0c\x0c\0\0\0\x02\0\x81a\x02\x07\x01\xff"].concat(),
+            "members expire",
+        ),
+        (17, [b"\x23\x01k", earliest, b"\x02\x01\x01a\x00\x01b"].concat(), "members expire"),
+        (81, b"\x17\x01k\x02\x01p\x01\x01f\x01v\x01q\x01\x01g\xc0\x07".to_vec(), "a path hash"),
+    ] {
+        assert!(reason(&file_of(version, &[&value, NEXT])).contains(name), "{name}");
+        for len in 1..value.len() {
+            let cut = [file::header(version).as_bytes(), &value[..len]].concat();
+            assert!(check(&[&cut]).err().unwrap().contains("cut off"), "{name} at {len}");
+        }
+    }
+    let persisted = [b"\x22\x01k", &[0; 8][..], b"\x0c\x0c\0\0\0\x02\0\x81a\x02\x00\x01\xff"].concat();
+    store(&[&file_of(17, &[&persisted])]).script("sismember k a => :1");
+}
+
+#[test]
+fn a_file_that_valkey_has_compressed_is_unpacked_or_names_the_way_out() {
+    let info = FrameInfo::new().block_mode(BlockMode::Linked).block_checksums(true).content_checksum(true);
+    let mut encoder = FrameEncoder::with_frame_info(info, b"VCS\x01\x01\x00\x01".to_vec());
+    encoder.write_all(&[&b"VALKEY081"[..], NEXT, &[file::END], &[0; 8]].concat()).unwrap();
+    let packed = encoder.finish().unwrap();
+    assert_eq!(contents(&[&packed]), "0:n=1");
+    // The RDB file inside has no checksum, so only the frame's can show damage.
+    for at in 7..packed.len() {
+        let mut damaged = packed.clone();
+        damaged[at] ^= 1;
+        assert!(check(&[&damaged]).is_err(), "byte {at}");
+    }
+    assert!(check(&[&packed[..packed.len() - 14]]).err().unwrap().contains("cut off"));
+    let zstd = Part::new("dump.rdb", std::io::Cursor::new(b"VCS\x01\x02\x00\x01"));
+    assert!(zstd.err().unwrap().to_string().contains("rdbcompression"));
 }
 
 #[test]

@@ -35,6 +35,8 @@ const DRAGONFLY_LAST: u8 = 240;
 const DRAGONFLY_FLAGS: u8 = 220;
 /// The flag that announces four more bytes, with the key's flags for Memcached clients.
 const DRAGONFLY_HAS_MEMCACHED_FLAGS: i64 = 2;
+/// Redis's mark that BLESS protects the next key from eviction.
+const BLESSED: u8 = 241;
 const HASH_TEMPLATE: u8 = 242;
 const VALKEY_SLOT_IMPORT: u8 = 243;
 const SLOT_INFO: u8 = 244;
@@ -154,6 +156,7 @@ fn item(input: &mut Reader<'_>, version: u16, templates: &Templates) -> Result<I
         IDLE | ENTERPRISE_AGE | ENTERPRISE_SLOT => skip_numbers(input, 1)?,
         RESIZE => skip_numbers(input, 2)?,
         SLOT_INFO => skip_numbers(input, 3)?,
+        BLESSED if version < VERSION_VALKEY => Item::Hint,
         FREQUENCY => input.bytes.byte().map(|_| Item::Hint)?,
         AUX => match (input.blob()?, input.string()?) {
             (name, member) if *name == *AUX_MEMBER => Item::MemberExpiry(member, member_expiry(input)?),

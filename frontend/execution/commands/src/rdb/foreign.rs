@@ -15,7 +15,7 @@ pub enum Foreign {
     Module(String),
     #[error("it is {0}, a type that Tercet does not have")]
     Type(&'static str),
-    /// A set or sorted set of KeyDB or Dragonfly. Without their expiries, its members would stay for good.
+    /// A set of Redis 8.12 or Dragonfly, or a set or sorted set of KeyDB. Without their expiries, its members would stay for good.
     #[error("some of its members expire, which in Tercet only the fields of a hash can")]
     ExpiringMembers,
 }
@@ -63,6 +63,24 @@ pub(super) fn skip_array(input: &mut Reader<'_>) -> Result<(), RestoreError> {
             0 | 3 => _ = input.blob()?,
             1 | 2 => _ = input.bytes.take(8)?,
             _ => return Err(RestoreError::Format),
+        }
+    }
+    Ok(())
+}
+
+/// Skips a compressed bitmap: its length in bytes, and then its containers in one string.
+pub(super) fn skip_bitmap(input: &mut Reader<'_>) -> Result<(), RestoreError> {
+    input.number()?;
+    input.blob().map(drop)
+}
+
+/// Skips a path hash of Valkey: a count, then each path with the count of its fields, and their names and values.
+pub(super) fn skip_path_hash(input: &mut Reader<'_>) -> Result<(), RestoreError> {
+    for _ in 0..input.number()? {
+        input.blob()?;
+        for _ in 0..input.number()? {
+            input.blob()?;
+            input.blob()?;
         }
     }
     Ok(())

@@ -28,6 +28,8 @@ pub(super) const SET_LISTPACK: u8 = 20;
 pub(super) const STREAM_3: u8 = 21;
 /// A hash with an expiry for each field, in Valkey's numbering.
 pub(super) const VALKEY_HASH_2: u8 = 22;
+/// A tree of paths that have fields each, in Valkey's numbering.
+pub(super) const VALKEY_PATH_HASH: u8 = 23;
 /// The form in which the release candidates of Redis 7.4 wrote [`HASH_METADATA`]. `HASH_LISTPACK_EX_RC` is
 /// their form of [`HASH_LISTPACK_EX`].
 pub(super) const HASH_METADATA_RC: u8 = 22;
@@ -45,6 +47,11 @@ pub(super) const HASH_TEMPLATE_LISTPACK: u8 = 29;
 pub(super) const HASH_TEMPLATE_LISTPACK_REF: u8 = 30;
 pub(super) const HASH_TEMPLATE_ARRAY: u8 = 31;
 pub(super) const HASH_TEMPLATE_ARRAY_REF: u8 = 32;
+/// A compressed bitmap, which is no string to Redis.
+pub(super) const BITMAP: u8 = 33;
+/// A set with an expiry for each member, in its packed and its plain form.
+pub(super) const SET_LISTPACK_EX: u8 = 34;
+pub(super) const SET_METADATA: u8 = 35;
 /// The opcode of the metadata that modules have attached to a key. It is not a value type, and comes before
 /// the key's type.
 pub(super) const KEY_METADATA: u8 = 243;

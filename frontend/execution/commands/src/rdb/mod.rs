@@ -8,8 +8,8 @@
 //! └──────┴────────────────┴───────────────┴────────────────┘
 //! ```
 //!
-//! Redis has had many ways to write each type of value. All that Redis up to 8.10 and Valkey up
-//! to 9.1 write are read ([`read`]), and those of KeyDB and Dragonfly ([`forks`]); the plainest is written
+//! Redis has had many ways to write each type of value. All that Redis up to 8.12 and Valkey up
+//! to 9.2 write are read ([`read`]), and those of KeyDB and Dragonfly ([`forks`]); the plainest is written
 //! ([`mod@write`]), which the most versions read. The format is described in "RDB file format" (rdb.fnordig.de) and by Redis's `rdb.h`.
 
 mod bloom;
@@ -46,10 +46,12 @@ use super::Limits;
 
 const CRC64: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
-/// The newest RDB version that RESTORE accepts, which is that of Redis 8.10.
-const VERSION_MAX: u16 = 15;
+/// The newest RDB version that RESTORE accepts, which is that of Redis 8.12.
+const VERSION_MAX: u16 = 17;
 /// The RDB version of Valkey 9. From this version on, Valkey numbers new types in its own way.
 const VERSION_VALKEY: u16 = 80;
+/// The newest RDB version of Valkey that RESTORE accepts, which is that of 9.2.
+const VERSION_VALKEY_MAX: u16 = 81;
 const VERSION_BYTES: usize = 2;
 const CRC_BYTES: usize = 8;
 /// How many times `value-bytes-max` a collection may take once RESTORE has unpacked it.
@@ -113,7 +115,7 @@ pub fn restore(payload: &[u8], limits: &Limits) -> Result<Value, RestoreError> {
 /// Opens a payload like [`unseal`], but refuses an RDB version that RESTORE does not accept.
 fn open(payload: &[u8]) -> Result<(&[u8], u16), RestoreError> {
     let (body, version) = unseal(payload)?;
-    let is_known = version <= VERSION_MAX || version == VERSION_VALKEY;
+    let is_known = version <= VERSION_MAX || (VERSION_VALKEY..=VERSION_VALKEY_MAX).contains(&version);
     if is_known { Ok((body, version)) } else { Err(RestoreError::Envelope) }
 }
 

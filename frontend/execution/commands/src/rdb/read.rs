@@ -14,6 +14,9 @@ use super::{
 };
 use crate::{double, parse_i64};
 
+/// The first RDB version after that of Redis 8.10. Compressed bitmaps and sets whose members expire come no earlier.
+const VERSION_BITMAPS: u16 = 16;
+
 /// The tag of a node of [`kind::LIST_QUICKLIST_2`] that holds one item on its own, rather than many in a
 /// listpack.
 const NODE_PLAIN: u64 = 1;
@@ -38,7 +41,11 @@ pub(super) fn payload(mut input: Reader<'_>, version: u16) -> Result<Value, File
 }
 
 pub(super) fn check_kind(kind: u8, version: u16) -> Result<(), FileError> {
-    let last = if version >= VERSION_VALKEY { kind::VALKEY_HASH_2 } else { kind::ARRAY };
+    let last = match version {
+        VERSION_VALKEY.. => kind::VALKEY_PATH_HASH,
+        VERSION_BITMAPS.. => kind::SET_METADATA,
+        _ => kind::ARRAY,
+    };
     let is_known = kind <= kind::ZSET_2 || kind == kind::MODULE || (kind::HASH_ZIPMAP..=last).contains(&kind);
     if is_known || forks::has_kind(kind, version) || templates::has_kind(kind, version) {
         Ok(())
@@ -67,6 +74,9 @@ pub(super) fn value(
             Value::Hash(hash(items(kind, input)?)?)
         }
         kind::VALKEY_HASH_2 if version >= VERSION_VALKEY => Value::Hash(valkey_expiring_hash(input)?),
+        kind::VALKEY_PATH_HASH if version >= VERSION_VALKEY => {
+            return foreign::skip_path_hash(input).map(|()| Err(Foreign::Type("a path hash")));
+        }
         kind::HASH_METADATA => Value::Hash(plain_expiring_hash(input.bytes.integer::<8>()?, input)?),
         kind::HASH_METADATA_RC => Value::Hash(plain_expiring_hash(1, input)?),
         kind::HASH_LISTPACK_EX => {
@@ -79,6 +89,12 @@ pub(super) fn value(
         }
         kind::MODULE => return module_value(input),
         kind::ARRAY => return foreign::skip_array(input).map(|()| Err(Foreign::Type("an array"))),
+        kind::BITMAP if version >= VERSION_BITMAPS => {
+            return foreign::skip_bitmap(input).map(|()| Err(Foreign::Type("a compressed bitmap")));
+        }
+        kind::SET_LISTPACK_EX | kind::SET_METADATA if version >= VERSION_BITMAPS => {
+            return expiring_set(kind, input);
+        }
         _ if templates::has_kind(kind, version) => Value::Hash(templates::hash(kind, templates, input)?),
         _ => return forks::value(kind, input),
     }))
@@ -172,6 +188,25 @@ fn set(members: Vec<Bytes>) -> Result<Set, RestoreError> {
     let mut set = Set::default();
     let are_new = members.into_iter().all(|member| set.insert(member));
     if are_new { Ok(set) } else { Err(RestoreError::Format) }
+}
+
+/// Reads a set whose members may expire. Both forms begin with the earliest expiry, and give 0 for a member that has
+/// none. Redis keeps the packed form after the last expiry is gone, and such a set is an ordinary one.
+fn expiring_set(kind: u8, input: &mut Reader<'_>) -> Result<Result<Value, Foreign>, RestoreError> {
+    let _earliest = input.bytes.integer::<8>()?;
+    let (mut members, mut has_expiry) = (Vec::new(), false);
+    if kind == kind::SET_LISTPACK_EX {
+        for [member, expires_at] in grouped(&packed(kind, input)?)? {
+            has_expiry |= parse_i64(expires_at).ok_or(RestoreError::Format)? != 0;
+            members.push(member.clone());
+        }
+    } else {
+        for _ in 0..input.number()? {
+            has_expiry |= input.number()? != 0;
+            members.push(input.element()?);
+        }
+    }
+    Ok(if has_expiry { Err(Foreign::ExpiringMembers) } else { Ok(Value::Set(set(members)?)) })
 }
 
 fn sorted_set(items: Vec<Bytes>) -> Result<SortedSet, RestoreError> {

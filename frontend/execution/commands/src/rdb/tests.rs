@@ -29,9 +29,12 @@ const MAX: usize = 1 << 20;
 fn a_wrong_version_or_checksum_is_refused() {
     let limits = Limits::default();
     let value = Ok(Value::String(Bytes::from("v")));
-    assert_eq!(restore(&sealed(b"\x00\x01v", 6), &limits), value);
-    assert_eq!(restore(&sealed(b"\x00\x01v", VERSION_MAX), &limits), value);
-    assert_eq!(restore(&sealed(b"\x00\x01v", VERSION_MAX + 1), &limits), Err(RestoreError::Envelope));
+    for version in [6, 15, 17, 80, 81] {
+        assert_eq!(restore(&sealed(b"\x00\x01v", version), &limits), value);
+    }
+    for version in [VERSION_MAX + 1, VERSION_VALKEY - 1, VERSION_VALKEY_MAX + 1] {
+        assert_eq!(restore(&sealed(b"\x00\x01v", version), &limits), Err(RestoreError::Envelope));
+    }
     assert_eq!(restore(b"", &limits), Err(RestoreError::Envelope));
     let mut damaged = sealed(b"\x00\x01v", 9);
     damaged[2] = b'w';
@@ -161,6 +164,19 @@ fn consumers_from_redis_7_2_keep_their_active_time() {
     ];
     let body = [&[21; 1][..], &[0; 9], &groups.concat()].concat();
     assert_eq!(restored(&body, MAX), Ok(Value::Stream(stream.into())));
+}
+
+#[test]
+fn no_payload_has_a_group_that_has_read_more_than_was_added() {
+    let with_read = |entries_read| {
+        let mut stream = Stream::default();
+        stream.set_counters(tercet_common::value::StreamCounters { entries_added: 3, ..stream.counters() });
+        stream.create_group("g".into(), StreamId::MIN, entries_read);
+        Value::Stream(stream.into())
+    };
+    for (stored, written) in [(Some(9), Some(3)), (Some(2), Some(2)), (None, None)] {
+        assert_eq!(restore(&dump(&with_read(stored)), &Limits::default()), Ok(with_read(written)));
+    }
 }
 
 #[test]
