@@ -220,6 +220,11 @@ pub trait Update: Send {
         false
     }
 
+    /// Whether the update is one of the core's own, which change the value of no client's key.
+    fn is_internal(&self) -> bool {
+        false
+    }
+
     /// Receives the outcome of the write, exactly once. After an error other than [`OpError::Uncertain`],
     /// nothing was applied.
     fn finish(self: Box<Self>, outcome: Result<Written, OpError>);

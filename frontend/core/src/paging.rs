@@ -71,6 +71,10 @@ impl<D: FnOnce(Result<Content, OpError>) + Send> Update for Internal<D> {
         matches!(self.kind, Kind::Seal)
     }
 
+    fn is_internal(&self) -> bool {
+        true
+    }
+
     fn finish(self: Box<Self>, outcome: Result<Written, OpError>) {
         let Self { seen, done, .. } = *self;
         done(outcome.map(|_| seen));

@@ -109,3 +109,21 @@ async fn long_the_room_that_a_long_transaction_has_taken_returns_for_values_of_a
     assert_within_limit(&application).await;
     assert_eq!(serve.ask("STRLEN page:0").await, "150000");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: waits for the search for unused pages to rest twice"]
+async fn long_the_search_for_unused_pages_rests_until_a_client_writes() {
+    let (server, snapshots) = (TestPostgres::start(&[]), tempfile::tempdir().unwrap());
+    let database = Database::create(&server).await;
+    // The claim on the directory is renewed all the time, and the search seals each key that has pages.
+    let snapshots = format!("--snapshot-dir={}", snapshots.path().display());
+    let mut serve = Serve::spawn(&database.url, &[&snapshots, "--log=tercet_cluster::pages=debug"]);
+    serve.until("ready").await;
+    let fields = String::from_iter((0..5_000).map(|nth| format!(" field:{nth} {nth:050}")));
+    assert_eq!(serve.ask(&format!("HSET large{fields}")).await, "5000");
+    for rests in 1..=2 {
+        let has_rested = async || (serve.log().matches("unused pages rests").count() >= rests).then_some(());
+        within(Duration::from_mins(3), Duration::from_secs(1), || "the search rests", has_rested).await;
+        assert_eq!(serve.ask("SET k v").await, "OK");
+    }
+}

@@ -4,7 +4,7 @@
 //! An exact size needs a checkpoint, so it is taken only once the writes have stopped. After a
 //! failover, the new frontend shows its predecessor's count until it has one of its own.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -41,6 +41,8 @@ pub(super) struct Census {
     /// The number of writes and flushes that have ended. A count is outdated if this has risen
     /// since the count began.
     writes: AtomicU64,
+    /// Whether a value was changed since [`Self::take_change`]. Seals, pages and Tercet's own records do not count.
+    has_changed: AtomicBool,
     last: Mutex<Option<Counted>>,
     /// Held while an estimate is made because there is no count yet. After a failover all clients
     /// ask at once, and this lock makes them share one estimate.
@@ -80,8 +82,17 @@ impl Census {
         }
     }
 
+    pub(super) fn note_change(&self) {
+        self.has_changed.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether a value was written, flushed or has expired since the last call.
+    pub(super) fn take_change(&self) -> bool {
+        self.has_changed.swap(false, Ordering::Relaxed)
+    }
+
     /// The number of writes, flushes and expiries in this tenure.
-    pub(super) fn writes(&self) -> u64 {
+    fn writes(&self) -> u64 {
         self.writes.load(Ordering::Relaxed)
     }
 

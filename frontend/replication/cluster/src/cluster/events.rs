@@ -88,7 +88,12 @@ impl Cluster {
             }
             let is_write =
                 |done: &&Completion| matches!(done, Completion::Write { .. } | Completion::Flush { .. });
+            let is_internal =
+                |done: &&Completion| matches!(done, Completion::Write { update, .. } if update.is_internal());
             self.census.wrote(completions.iter().filter(is_write).count() as u64 + counts.expired);
+            if counts.expired > 0 || completions.iter().filter(is_write).any(|done| !is_internal(&done)) {
+                self.census.note_change();
+            }
             self.instruments.completions(completions, now, left);
         }
         self.instruments.calls(ended);

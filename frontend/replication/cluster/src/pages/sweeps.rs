@@ -3,7 +3,7 @@
 //! Each round sweeps the keys that were written. Every few rounds also sweep the next stretch of all
 //! pages, which finds those that deletions, expiry, flushes and crashes have left. While the stretches are full of
 //! such garbage, every round has one, and they grow. While full disks stop writes, every round has the largest one.
-//! Under `tercet serve`, the stretches become rare while nothing is written.
+//! Under `tercet serve`, the passes over all pages become rare while nothing is written.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -34,7 +34,10 @@ const ROUNDS_PER_STRETCH: usize = 4;
 /// A routine stretch is followed by one more round without a stretch for each this many of its keys. Each key costs
 /// several reads, and the search never ends, so this bounds what it costs an idle cluster.
 const KEYS_PER_ROUND: usize = 2_000;
-/// The rounds by which a stretch is put off while the search [rests](Rest). They take six hours.
+/// How often the search comes to the last page after the last write, before it rests. The first of these passes may have
+/// begun before that write. Further ones would only list the same pages, and a managed database charges for the traffic.
+const PASSES_BEFORE_REST: usize = 2;
+/// The rounds by which the next pass is put off while the search rests. They take six hours.
 const RESTING_ROUNDS: usize = 4_320;
 /// The base size of a stretch, the part of all pages that one round searches for garbage. A stretch ends with the
 /// partition in which it reaches this many pages.
@@ -48,25 +51,6 @@ const DELETED_AT_ONCE: usize = 128;
 /// The names of listed pages, grouped by the key that they belong to.
 type Listed = BTreeMap<RowId, Vec<PageName>>;
 
-/// Tells when the search has seen all pages since the last write, so that it would only list them again. A managed
-/// database charges for that traffic.
-#[derive(Default)]
-struct Rest {
-    writes: u64,
-    /// How often the search has come to the last page since `writes` changed. The first pass may have begun before that.
-    passes: usize,
-}
-
-impl Rest {
-    /// Takes the number of writes so far, and returns the rounds by which the next stretch is put off.
-    fn rounds(&mut self, writes: u64) -> usize {
-        if std::mem::replace(&mut self.writes, writes) != writes {
-            self.passes = 0;
-        }
-        if self.passes >= 2 { RESTING_ROUNDS } else { 0 }
-    }
-}
-
 impl Pages {
     /// Finds and deletes the unused pages of large values in repeated rounds, until the future is dropped.
     pub(crate) async fn run_sweeps(&self, scans: &Scans, census: &Census) {
@@ -74,7 +58,7 @@ impl Pages {
         self.context.readiness.recovered().await;
         let shard = self.context.partitions;
         let (mut next_stretch, mut stretch_round) = (shard.first, ROUNDS_PER_STRETCH);
-        let (mut doublings, mut rest) = (0, Rest::default());
+        let (mut doublings, mut passes) = (0, 0);
         for round in 1..=usize::MAX {
             tercet_os::beat::sleep(ROUND_INTERVAL).await;
             if self.context.hub.disks().need_room() {
@@ -82,8 +66,16 @@ impl Pages {
             }
             let began = Instant::now();
             let mut listed = self.list_written(scans, began).await;
-            let resting = if self.context.config.has_one_database { rest.rounds(census.writes()) } else { 0 };
-            let has_stretch = doublings > 0 || round >= stretch_round + resting;
+            if census.take_change() {
+                passes = 0;
+            }
+            let may_rest = self.context.config.has_one_database && next_stretch == shard.first;
+            let rests = may_rest && passes >= PASSES_BEFORE_REST;
+            if rests && round == stretch_round {
+                tracing::debug!("the search for unused pages rests, because nothing was written");
+            }
+            let has_stretch =
+                doublings > 0 || round >= stretch_round + if rests { RESTING_ROUNDS } else { 0 };
             if has_stretch {
                 let (stretch, next) =
                     self.list_pages(scans, next_stretch, STRETCH_PAGES << doublings, began).await;
@@ -91,7 +83,7 @@ impl Pages {
                 stretch_round = round + rounds_to_next_stretch(stretch.len(), pages);
                 listed.extend(stretch);
                 next_stretch = next.filter(|id| shard.has(*id)).unwrap_or(shard.first);
-                rest.passes += usize::from(next_stretch == shard.first);
+                passes += usize::from(next_stretch == shard.first);
             }
             let (mut keys, mut sweeps) = (listed.into_values(), Vec::new());
             while keys.len() > 0 {
@@ -231,17 +223,6 @@ mod tests {
         for (keys, pages, rounds) in [(0, 0, 4), (100, 21_000, 4), (10_000, 21_000, 9), (1, 200_000, 13)] {
             assert_eq!(rounds_to_next_stretch(keys, pages), rounds, "{keys} keys, {pages} pages");
         }
-    }
-
-    #[test]
-    fn the_search_rests_from_a_whole_pass_after_the_last_write_until_the_next_write() {
-        let mut rest = Rest::default();
-        let rounds = [7, 7, 7, 7, 8].map(|writes| {
-            let rounds = rest.rounds(writes);
-            rest.passes += 1;
-            rounds
-        });
-        assert_eq!(rounds, [0, 0, RESTING_ROUNDS, RESTING_ROUNDS, 0]);
     }
 
     #[test]
