@@ -150,6 +150,8 @@ fn an_aof_is_refused_at_a_command_whose_keys_are_not_known() {
         assert!(error.contains("at byte 27: Tercet cannot tell which keys"), "{command}: {error}");
     }
     assert_eq!(contents(&[&aof("TS.ADD t 1 1; ARSET a 0 x; MSET b 1 c")]), "0:a? 0:b? 0:c? 0:t?");
+    let newest = "SET a 1; BLESS SET a NO-EVICT; SADD s m; SPEXPIREAT s 9 MEMBERS 1 m; PHSET p x f v";
+    assert_eq!(contents(&[&aof(newest)]), "0:a=1 0:p? 0:s?");
     assert_eq!(contents(&[&aof("ZADD a 1 m; ZUNIONSTORE b 1 a NEW")]), "0:a=… 0:b?");
 }
 
