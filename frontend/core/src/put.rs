@@ -1,8 +1,8 @@
 //! Drives the put of a batch to its outcome.
 //!
 //! The row goes to all replicas, and is acknowledged once a quorum has stored it. Lost and temporarily refused
-//! requests are sent again under the same ballot. If a higher term or epoch rules out a quorum, the batch starts
-//! over after a take-over. A put that fails although some replica may hold it is uncertain.
+//! requests are sent again under the same ballot. If a higher term or epoch rules out a quorum of the available
+//! replicas, the batch starts over after a take-over. A put that fails although some replica may hold it is uncertain.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -222,8 +222,25 @@ impl Put {
         if reach.is_late(self.batch.deadline()) {
             return self.failure(reach).into();
         }
+        if self.needs_take_over(reach) {
+            return Outcome::Deposed(self.row.ballot.promise()).into();
+        }
         // The timer is set even if all calls are pending, to enforce the deadline.
         QueueStep { send: self.send(reach.workers), ..self.watch(reach.tuning) }
+    }
+
+    /// Whether a quorum needs a replica that has deposed this put, because another is absent or has not stored it at the
+    /// second attempt either. After a higher term, a take-over gets further than waiting for that one.
+    fn needs_take_over(&self, reach: &Reach) -> bool {
+        let may_count = |&(worker, delivery): &(WorkerIx, Delivery)| match delivery {
+            Delivery::Stored | Delivery::Pending => true,
+            Delivery::Again => self.attempts == 1 && reach.workers.is_available(worker),
+            Delivery::Deposed | Delivery::Never => false,
+        };
+        let counts = |worker| self.replicas.iter().any(|replica| replica.0 == worker && may_count(replica));
+        self.in_state(Delivery::Deposed).next().is_some()
+            && reach.is_reachable()
+            && !reach.group().is_quorum(counts)
     }
 
     /// Ends the put without an acknowledgement, and returns its batch.
@@ -313,6 +330,42 @@ mod tests {
         let busy = Outcome::Failed(OpError::Busy(Busy::Workers));
         assert_eq!(after_the_grace_period(refused(Refusal::Busy)), busy.into());
         assert_eq!(after_the_grace_period(Answer::Lost).send.as_slice(), [0, 1, 2]);
+    }
+
+    #[test]
+    fn a_put_that_one_replica_has_deposed_does_not_wait_for_an_absent_one() {
+        let newer_term = || refused(Refusal::Promise { promised: rival(7) });
+        for (refusal, absent, starts_over) in [
+            (newer_term(), &[1][..], true),
+            (refused(Refusal::NotMember), &[1], true),
+            (newer_term(), &[], false),
+            (refused(Refusal::Busy), &[1], false),
+        ] {
+            let mut parts = Parts::owned();
+            let (mut put, _) = begin(&parts);
+            parts.lose(absent);
+            for (worker, answer) in [(0, stored()), (1, Answer::Lost), (2, refusal)] {
+                assert_eq!(put.answered(worker, answer, &parts.reach()).outcome, None);
+            }
+            assert_eq!(
+                put.timed_out(&parts.reach()).outcome,
+                starts_over.then(|| Outcome::Deposed(promise()))
+            );
+            assert!(put.abandon().is_touched());
+        }
+    }
+
+    #[test]
+    fn a_put_that_one_replica_has_deposed_asks_a_full_one_only_once_more() {
+        let parts = Parts::owned();
+        let (mut put, _) = begin(&parts);
+        put.answered(0, stored(), &parts.reach());
+        put.answered(2, refused(Refusal::Promise { promised: rival(7) }), &parts.reach());
+        let outcomes = [(); 2].map(|()| {
+            put.answered(1, refused(Refusal::NoRoom), &parts.reach());
+            put.timed_out(&parts.reach()).outcome
+        });
+        assert_eq!(outcomes, [None, Some(Outcome::Deposed(promise()))]);
     }
 
     #[test]
