@@ -38,6 +38,8 @@ use super::Disk;
 const STEPS: u64 = 64;
 /// The size of the files, in steps, below which the routine vacuums suffice.
 const VACUUMED_STEPS_MIN: u64 = 32;
+/// The room, in steps, below which vacuums run without pauses.
+const TIGHT_STEPS: u64 = 16;
 const CACHE_STEPS_MAX: u64 = 36;
 const LIVE_STEPS_MAX: u64 = 48;
 /// The most space, in steps, for keys whose nominal size is within [`LIVE_STEPS_MAX`].
@@ -229,6 +231,12 @@ impl Allowance {
             .clamp(self.steps(FILE_STEPS_MAX), self.steps(STORED_STEPS_MAX));
         let inside = self.occupied_bytes_max().saturating_sub(occupied);
         inside.min(file_bytes_max.saturating_sub(files.total()))
+    }
+
+    /// Whether so little room is left that vacuums must not pause. In files of gigabytes, one that does outlasts the
+    /// writers' patience.
+    pub(super) fn is_tight(&self) -> bool {
+        self.room() < self.steps(TIGHT_STEPS)
     }
 
     fn held(&self) -> HeldWrites {

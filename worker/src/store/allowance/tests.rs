@@ -67,6 +67,17 @@ impl Schema {
 }
 
 #[test]
+fn vacuums_stop_pausing_long_before_writers_wait_and_pause_again_once_there_is_room() {
+    let mut schema = Schema::new();
+    schema.write(Area::Values, 30 * MIB, 0);
+    assert!(!schema.allowance.is_tight());
+    schema.write(Area::Values, 8 * MIB, 20 * MIB);
+    assert!(schema.allowance.is_tight() && !schema.report().is_behind());
+    schema.vacuum();
+    assert!(!schema.allowance.is_tight());
+}
+
+#[test]
 fn the_store_is_full_when_its_keys_reach_three_quarters_and_deletions_end_that_at_once() {
     let mut schema = Schema::new();
     schema.write(Area::Values, 49 * MIB, 0);

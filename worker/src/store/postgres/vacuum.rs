@@ -11,6 +11,7 @@ use std::time::Duration;
 use tercet_scheduler::{Backlog, Job};
 
 use super::super::StoreError;
+use super::super::allowance::Allowance;
 use super::Session;
 use super::client::Client;
 use super::connect::within;
@@ -52,6 +53,7 @@ pub(super) async fn vacuum(session: &Session, last_round: Duration) -> Result<()
         let sql = format!("VACUUM (SKIP_LOCKED, PARALLEL 0) {}", table.get::<_, &str>(0));
         let statements = async {
             client.batch_execute(&pace(session, slowdown)).await?;
+            stop_pausing_if_tight(session, &client).await?;
             client.batch_execute(&sql).await?;
             client.batch_execute(&pace(session, 1)).await
         };
@@ -79,6 +81,15 @@ fn slowdown_in(window: Option<f64>) -> u32 {
 fn pace(session: &Session, slowdown: u32) -> String {
     let limit_ms = (session.target.statement_timeout * slowdown).as_millis().min(i32::MAX as u128);
     format!("SET vacuum_cost_delay = {slowdown}; SET statement_timeout = {limit_ms}")
+}
+
+/// Lets a connection's vacuums run without pauses while the schema is near its limit, until it is [paced](pace) again.
+/// That holds for routine vacuums too, since the one that makes room has to wait for them.
+async fn stop_pausing_if_tight(session: &Session, client: &Client) -> Result<(), tokio_postgres::Error> {
+    if session.monitor.read_allowance(Allowance::is_tight) == Some(true) {
+        client.batch_execute("SET vacuum_cost_delay = 0").await?;
+    }
+    Ok(())
 }
 
 /// Waits until no snapshot can see the rows that have been deleted so far, since a vacuum would have to keep those.
@@ -109,16 +120,17 @@ pub(super) async fn without_time_limit<T>(
     // If the work fails or is cancelled, the connection must not go back to the pool without its time limits.
     let client = DropGuard::new(session.writers.get().await?, |it| drop(super::pool::Pooled::take(it)));
     within(session.timeout, client.batch_execute(LIFT)).await?;
+    within(session.timeout, stop_pausing_if_tight(session, &client)).await?;
     let result = work(&client).await?;
     let limit_ms = session.target.statement_timeout.as_millis().min(i32::MAX as u128);
-    let restore = format!("SET statement_timeout = {limit_ms}; SET lock_timeout = {limit_ms}");
+    let restore = format!("{}; SET lock_timeout = {limit_ms}", pace(session, 1));
     within(session.timeout, client.batch_execute(&restore)).await?;
     drop(DropGuard::dismiss(client));
     Ok(result)
 }
 
-/// Makes the room of all deleted data reusable, on a connection [without a time limit](without_time_limit). It runs at
-/// full speed in any window, since writers wait for the room, or soon will.
+/// Makes the room of all deleted data reusable, on a connection [without a time limit](without_time_limit). No window
+/// slows it down, since writers wait for the room, or soon will.
 pub(super) async fn vacuum_all(session: &Session, client: &Client) -> Result<(), StoreError> {
     let sql = match session.target.bytes_max {
         None => "VACUUM (PARALLEL 0) tercet.entry, tercet.piece, tercet.redo",
