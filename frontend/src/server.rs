@@ -123,7 +123,19 @@ impl Frontend {
 
     /// Starts a frontend like [`Self::start`], on listeners that were opened for this `config`. With a `succession`,
     /// they have been open for some time, and the caller must [announce](Incumbent::announce) the frontend.
-    pub async fn start_on(
+    ///
+    /// This is no `async fn`, because the code of all client connections would then be compiled in the caller's crate.
+    pub fn start_on(
+        listeners: ClientListeners,
+        config: Config,
+        succession: Option<Succession>,
+        prometheus: Option<PrometheusHandle>,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(Self::start_tasks(listeners, config, succession, prometheus, shutdown))
+    }
+
+    async fn start_tasks(
         ClientListeners { resp, rest }: ClientListeners,
         mut config: Config,
         succession: Option<Succession>,
