@@ -6,9 +6,9 @@ ARG BASE_IMAGE=debian:bookworm-slim
 ARG PROGRAM_IMAGE=build
 
 FROM ${RUST_IMAGE} AS build
-# What deploy/pgo/build trains with. If the Rust image cannot install them, that script makes a plain build, and says so.
-RUN llvm=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p') && apt-get update && \
-    DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends curl "llvm-$llvm" postgresql redis-tools || true
+# What deploy/pgo/build needs to train the program and to merge its counts.
+RUN rustup component add llvm-tools && apt-get update && \
+    DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends curl postgresql redis-tools
 WORKDIR /src
 COPY . .
 # For `tercet --version`, since the context has no .git. It may be left out.
