@@ -75,14 +75,14 @@ struct Own {
     socket_place: SocketPlace,
 }
 
-/// Waits for the database's lock, and serves while it is held. Returns what the next life must know, or `None` if the
-/// process is shut down.
+/// Waits for the database's lock, and serves while it is held. It ends early, and in good order, at `shutdown`.
+/// Returns what the next life must know.
 pub async fn live(
     settings: Settings,
     mut sole: Sole,
     earlier: Option<EarlierLife>,
     shutdown: &CancellationToken,
-) -> anyhow::Result<Option<EarlierLife>> {
+) -> anyhow::Result<EarlierLife> {
     let Settings { frontend: mut config, worker, beacon, bytes_max, metrics, announce } = settings;
     earlier.iter().for_each(|earlier| earlier.keep_ports(&mut config));
     let listeners = ClientListeners::open(&mut config).await?;
@@ -90,7 +90,8 @@ pub async fn live(
     let opened = on(&runtime, Beacon::open(beacon, config.resp_listen, config.rest_listen)).await?;
     let beacon =
         opened.with_context(|| format!("the listener {beacon} cannot be opened (setting `listen`)"))?;
-    earlier.iter().filter_map(EarlierLife::position).for_each(|position| sole.resume(position));
+    let resumed = earlier.as_ref().and_then(EarlierLife::position);
+    resumed.iter().for_each(|position| sole.resume(position.clone()));
     let mut own = Own {
         worker,
         socket_place: SocketPlace::default(),
@@ -99,7 +100,7 @@ pub async fn live(
         config,
     };
     let Some(mut sole) = stand_by(sole, &runtime, &mut own, &listeners, announce, shutdown).await? else {
-        return Ok(None);
+        return Ok(EarlierLife::new(&own.config, resumed, &own.dates, own.predecessors));
     };
 
     let Own { config, mut worker, dates, mut predecessors, socket_place } = own;
@@ -127,10 +128,10 @@ pub async fn live(
         Succession { dates: dates.clone(), predecessors: predecessors.retentions(UnixMillis::now()) };
     let frontend =
         Frontend::start_on(listeners, config.clone(), Some(succession), metrics, closing.clone()).await?;
-    let ended_at = |position| Some(EarlierLife::new(&config, position, &dates, predecessors.clone()));
+    let ended_at = |position| EarlierLife::new(&config, position, &dates, predecessors.clone());
     worker.frontends = vec![frontend.addresses.grpc.to_string()];
     let starting = on(&runtime, async move { (sole.start(worker, None).await, sole) });
-    let Some(started) = shutdown.run_until_cancelled(starting).await else { return Ok(None) };
+    let Some(started) = shutdown.run_until_cancelled(starting).await else { return Ok(ended_at(resumed)) };
     let (life, mut sole) = started?;
     let Some(life) = life? else { return Ok(ended_at(sole.position(None))) };
     let advertised =

@@ -27,7 +27,8 @@ pub(super) fn failure(report: &mut Report, subject: &str, error: &StoreError, ad
     let advice = match error {
         _ if error.is_refused_login() => format!(
             "correct the login or the TLS options in {address}. If the role has a new password, a running process needs \
-             it too: it rereads `postgres-password-file` and ~/.pgpass, but a new URL needs a restart"
+             it too: it rereads `postgres-file`, `postgres-password-file` and ~/.pgpass, but any other new URL needs a \
+             restart"
         ),
         StoreError::Refused(_) => format!("correct that, or {address}"),
         StoreError::Unreachable(cause) if cause.is_too_many_connections() => {

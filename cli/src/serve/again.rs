@@ -20,7 +20,7 @@ pub(super) fn begin(earlier: &EarlierLife) -> anyhow::Error {
     // The process is named after the path, so the program's own is preferred while it exists.
     let program = std::env::current_exe().ok().filter(|path| Path::exists(path));
     let Err(error) = execute(program.unwrap_or(PathBuf::from(OWN_PROGRAM)), earlier);
-    error.context("the database's lock was lost, and the program cannot start again")
+    error.context("the program has to start again, and cannot")
 }
 
 /// Calls `execve` directly. The standard library would first make SIGPIPE fatal again, while other threads still write to

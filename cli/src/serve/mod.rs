@@ -6,9 +6,10 @@
 //!
 //! The time for which the process holds the lock is a [*life*](tercet_serve). Afterwards another process may have
 //! written, or the database may have gone back. So the program [replaces itself](again), and no cache, term or session
-//! outlives it.
+//! outlives it. It does the same to read a [new URL](rotation).
 
 mod again;
+mod rotation;
 
 use indicatif::HumanBytes;
 use tercet_cli::output;
@@ -67,7 +68,7 @@ impl SettingArgs {
 
 /// Stands by or serves until SIGTERM or SIGINT.
 pub(crate) fn run(ServeArgs { settings, launch, earlier_life }: ServeArgs) -> anyhow::Result<()> {
-    let ServeSettings { frontend, worker, process, plan, bytes_max, beacon } = settings.read()?;
+    let ServeSettings { frontend, worker, process, plan, bytes_max, beacon, url_file } = settings.read()?;
     let (plan, exit_with_parent) = (plan.as_ref(), launch.exit_with_parent);
     let frontend = launch.describe_to(frontend);
     let worker = tercet_worker::Config { version: role::VERSION, ..worker };
@@ -83,9 +84,20 @@ pub(crate) fn run(ServeArgs { settings, launch, earlier_life }: ServeArgs) -> an
         if earlier_life.is_none() && !output::is_json() {
             output::message(&banner(&worker.schema, &sole.database(), bytes_max));
         }
+        let ending = shutdown.child_token();
+        if let Some(file) = url_file {
+            let (new_url, ending) = (rotation::new_url(file, worker.clone()), ending.clone());
+            tokio::spawn(Box::pin(async move {
+                new_url.await;
+                tracing::info!(
+                    "`postgres-file` has a new URL, so this process closes all connections and begins again"
+                );
+                ending.cancel();
+            }));
+        }
         let settings = Settings { frontend, worker, beacon, bytes_max, metrics, announce };
-        let life = Box::pin(tercet_serve::live(settings, sole, earlier_life, &shutdown)).await?;
-        ended = life.filter(|_| !shutdown.is_cancelled());
+        let life = Box::pin(tercet_serve::live(settings, sole, earlier_life, &ending)).await?;
+        ended = Some(life).filter(|_| !shutdown.is_cancelled());
         Ok(())
     })?;
     ended.map_or(Ok(()), |life| Err(again::begin(&life)))

@@ -78,7 +78,7 @@ impl Reader<'_> {
     }
 
     /// Returns the text of the file that the setting `key` names, without the line breaks at its end.
-    fn secret_in(&mut self, key: &str, file: &Path) -> Option<String> {
+    pub(super) fn secret_in(&mut self, key: &str, file: &Path) -> Option<String> {
         let (shown, forms) = (file.display(), self.forms(key));
         match read_text(file) {
             Ok(text) if text.is_empty() => {

@@ -2,11 +2,12 @@
 //! together.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
 
 use tercet_cli::datadir::random_secret;
 use tercet_common::WorkerId;
 use tercet_config::{NEEDS_A_CLUSTER, RingWorker};
-use tercet_settings::parse::size;
+use tercet_settings::parse::{path, size};
 use tercet_settings::{Secret, Setting, address};
 use tercet_worker::sole::BYTES_MAX_MIN;
 
@@ -26,6 +27,7 @@ const LOG: &str = "info,refinery_core=warn,tercet_cluster=warn,tercet_links=warn
                    tercet_frontend::server=warn,tercet_frontend::lifecycle::driver=warn,\
                    tercet_frontend::lifecycle::tenure=warn,tercet_worker=warn,tercet_worker::sole=info";
 const BYTES_MAX: &str = "database-bytes-max";
+const URL_FILE: &str = "postgres-file";
 
 #[derive(Clone, Debug)]
 pub(crate) struct ServeRole;
@@ -38,6 +40,12 @@ impl Role for ServeRole {
             "URL",
             "",
             "The database, if it is not the argument [default: DATABASE_URL]",
+        ),
+        Setting::new(
+            URL_FILE,
+            "FILE",
+            "",
+            "Read the database's URL from this file. When it has a new one that works, the process begins again with that",
         ),
         Setting::new(
             BYTES_MAX,
@@ -113,6 +121,8 @@ pub(crate) struct ServeSettings {
     pub(crate) bytes_max: Option<u64>,
     /// Where standbys check that this process serves.
     pub(crate) beacon: SocketAddr,
+    /// The file that the database's URL came from.
+    pub(crate) url_file: Option<PathBuf>,
 }
 
 /// Returns the settings, or everything that is wrong with them. `words` are the command's arguments.
@@ -130,8 +140,9 @@ pub(crate) fn read(
     if !r.problems.is_empty() {
         return r.finish(None);
     }
-    choose_database(&mut r, words);
     refuse_pipes(&mut r);
+    let url_file = r.get(URL_FILE, path);
+    choose_database(&mut r, words, url_file.as_deref());
     tls::check_demands_for_clients(&mut r);
     let beacon = r.get("listen", address::listen);
     let bytes_max = r.get(BYTES_MAX, bytes_max);
@@ -149,7 +160,7 @@ pub(crate) fn read(
     let plan = process.memory(environment).map(|memory| plan_both(&r, &mut frontend, &mut worker, memory));
     let beacon = beacon.unwrap_or(SocketAddr::new(frontend.resp_listen.ip(), 0));
     frontend::check_ports(&mut r, &frontend, beacon);
-    r.finish(Some(ServeSettings { frontend, worker, process, plan, bytes_max, beacon }))
+    r.finish(Some(ServeSettings { frontend, worker, process, plan, bytes_max, beacon, url_file }))
 }
 
 fn bytes_max(text: &str) -> Result<u64, String> {
@@ -158,13 +169,21 @@ fn bytes_max(text: &str) -> Result<u64, String> {
 }
 
 /// Puts the database into the setting `postgres`. Hosts set `DATABASE_URL` unasked, so every other source beats it.
-fn choose_database(r: &mut Reader<'_>, mut words: Vec<String>) {
+fn choose_database(r: &mut Reader<'_>, mut words: Vec<String>, file: Option<&Path>) {
     let url = words.pop();
     if !words.is_empty() {
         r.problem("the database is one argument: put a connection string with spaces in quotes");
     }
     if url.is_some() && r.flags.contains_key("postgres") {
         r.problem("the database is given twice: as the argument, and with --postgres");
+    }
+    if let Some(file) = file {
+        if url.is_some() || r.is_set("postgres") {
+            r.problem(format!("the database is given twice: directly, and in `{URL_FILE}`"));
+        } else if let Some(text) = r.secret_in(URL_FILE, file) {
+            r.flags.insert("postgres".to_owned(), text.trim().to_owned());
+        }
+        return;
     }
     let hosted = r.environment.set("DATABASE_URL").filter(|_| !r.is_set("postgres"));
     if let Some(url) = url.or(hosted) {
@@ -193,7 +212,7 @@ fn take_hosted_port(r: &mut Reader<'_>, frontend: &mut tercet_config::Config) {
 
 /// Notes a problem for each secret that could be read only once, and would be missing after a restart of the database.
 fn refuse_pipes(r: &mut Reader<'_>) {
-    for key in ["password-file", "postgres-password-file"] {
+    for key in ["password-file", "postgres-password-file", URL_FILE] {
         if r.find(key).is_some_and(|(_, path)| std::fs::metadata(path).is_ok_and(|file| !file.is_file())) {
             r.problem(format!(
                 "`{key}` must be a regular file, because it is read again whenever the database was away"
@@ -229,6 +248,10 @@ mod tests {
         assert_eq!(database(None, &both[..1]), "host=/hosted");
         assert!(database(None, &[("DATABASE_URL", "")]).contains("a problem:\n  - the database is missing"));
         assert!(parse(&[("postgres", "host=/y")]).unwrap_err().contains("twice"));
+        assert!(parse(&[(URL_FILE, "/url")]).unwrap_err().contains("twice"));
+        assert!(
+            database(None, &[("TERCET_POSTGRES_FILE", "/nonexistent"), both[0]]).contains("/nonexistent")
+        );
         let unquoted = ["host=db", "password=Zebra"].map(str::to_owned).to_vec();
         let text = read(unquoted, flags(&[]), &BTreeMap::new()).unwrap_err().to_string();
         assert!(text.contains("in quotes") && !text.contains("Zebra"), "{text}");

@@ -175,8 +175,9 @@ volumeMounts:
 
 {{- define "tercet.env" -}}
 - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
-{{- with include "tercet.serve" (first .) }}
-- {name: DATABASE_URL, valueFrom: {secretKeyRef: {name: {{ quote . }}, key: {{ (first $).Values.serve.key | default "DATABASE_URL" | quote }}}}}
+{{- if include "tercet.serve" (first .) }}
+# Unlike a variable, the file follows the Secret when the credentials are rotated.
+- {name: TERCET_POSTGRES_FILE, value: {{ print "/etc/tercet/postgres/" ((first .).Values.serve.key | default "DATABASE_URL") | quote }}}
 {{- else }}
 - {name: TERCET_CLUSTER_ID, value: {{ include "tercet.name" (first .) }}}
 - {name: TERCET_CLUSTER_SECRET_FILE, value: /etc/tercet/secrets/cluster-secret}

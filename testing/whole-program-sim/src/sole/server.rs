@@ -64,9 +64,8 @@ impl Server {
             let sole =
                 Sole::on(Arc::new(RemoteStore::new(self.database.clone(), scenario.statement_timeout)));
             let ended = Box::pin(tercet_serve::live(settings, sole, earlier, &shutdown)).await;
-            if let Some(life) =
-                ended.map_err(|error| format!("{error:#}"))?.filter(|_| !shutdown.is_cancelled())
-            {
+            let life = ended.map_err(|error| format!("{error:#}"))?;
+            if !shutdown.is_cancelled() {
                 *self.earlier.lock() = Some(serde_json::json!(life).to_string());
                 self.run.act(self.machine, Action::Start);
             }
