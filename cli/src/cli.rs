@@ -80,6 +80,7 @@ Examples:
     )]
     Up(Box<UpArgs>),
     Serve(crate::serve::ServeArgs),
+    OutboxSql(crate::outbox::OutboxSqlArgs),
     /// List, stop, kill, start, add or remove the processes that `tercet up` runs
     #[command(after_long_help = "\
 Their names are w1, w2, … (workers), w1-db, w2-db, … (the workers' PostgreSQLs) and frontend, frontend2, …

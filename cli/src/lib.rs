@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `tercet` or `tercet up` | a whole cluster on this machine: workers, their PostgreSQLs, a frontend |
 //! | `tercet serve URL` | a worker and a frontend in one process, on one existing PostgreSQL |
+//! | `tercet outbox-sql` | the SQL that lets transactions send commands |
 //! | `tercet node list\|stop\|kill\|start\|add\|remove\|replace` | acts on the parts of the cluster that `up` runs |
 //! | `tercet logs` | the logs of those parts |
 //! | `tercet status` | workers, ring, epoch and health of any cluster |
@@ -64,6 +65,7 @@ mod manual;
 mod memory;
 mod node;
 mod options;
+mod outbox;
 mod postgres_settings;
 mod progress;
 mod recover;
@@ -118,6 +120,7 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Up(args) => up::run(*args),
         Command::Serve(args) => serve::run(args).map(done),
+        Command::OutboxSql(args) => Ok(outbox::print(&args)),
         Command::Node(args) => node::run(args),
         Command::Logs(args) => logs::run(&args).map(done),
         Command::Status(args) => status::run(args),

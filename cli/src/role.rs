@@ -72,7 +72,8 @@ pub(crate) fn frontend(RoleArgs { flags, launch }: FrontendArgs) -> anyhow::Resu
     run("frontend", &process, exit_with_parent, async move |metrics, shutdown| {
         tracing::info!("{sizes}");
         keep_to(plan, config.memory.headroom.clone(), Pages::Huge)?;
-        Ok(tercet_frontend::run(config, metrics, shutdown).await?)
+        let outbox = crate::outbox::of(&config, None)?;
+        Ok(tercet_frontend::run(config, outbox, metrics, shutdown).await?)
     })
 }
 

@@ -357,6 +357,16 @@ mutants! {
     StrangerFollowed => "stranger-followed",
     /// A change feed resumes although its cursor has seen commits that are lost.
     FeedPastRestore => "feed-past-restore",
+    /// A transaction of the outbox runs although it has a receipt.
+    OutboxReceiptIgnored => "outbox-receipt-ignored",
+    /// A poll of the outbox leaves out the transactions that were running at the last one.
+    OutboxRunningForgotten => "outbox-running-forgotten",
+    /// A poll of the outbox builds on the last one although the database has gone back.
+    OutboxPastRestore => "outbox-past-restore",
+    /// The rows of the outbox are deleted although their commit is uncertain.
+    OutboxUncertainDeleted => "outbox-uncertain-deleted",
+    /// Old receipts are dropped although their rows may still be in the outbox.
+    OutboxTrimUnsettled => "outbox-trim-unsettled",
     /// A cluster of one worker is served although the other listed workers have not answered.
     LoneWorkerBelieved => "lone-worker-believed",
     /// A standby's mirror of an index is searched as it is.

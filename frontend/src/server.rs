@@ -14,6 +14,7 @@ use tercet_membership::Embedded;
 use tercet_os::fail_stop::{self, vital};
 use tercet_os::net::TcpListener;
 use tercet_os::thread::RuntimeThread;
+use tercet_outbox::Outbox;
 use tercet_resp::unix::UnixListener;
 use tercet_session::clients::Port;
 use tercet_users::{SettingDates, Users};
@@ -104,11 +105,15 @@ pub struct Frontend {
 /// Starts a frontend, and lets it [serve](Frontend::serve). The future is boxed so that its code is compiled here, and
 /// not once more in the caller's crate.
 pub fn run(
-    config: Config,
+    mut config: Config,
+    outbox: Option<Arc<dyn Outbox>>,
     prometheus: Option<PrometheusHandle>,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, Result<(), StartError>> {
-    Box::pin(async { Frontend::start(config, prometheus, shutdown).await?.serve().await })
+    Box::pin(async move {
+        let listeners = ClientListeners::open(&mut config).await?;
+        Frontend::start_on(listeners, config, outbox, None, prometheus, shutdown).await?.serve().await
+    })
 }
 
 impl Frontend {
@@ -118,7 +123,8 @@ impl Frontend {
         prometheus: Option<PrometheusHandle>,
         shutdown: CancellationToken,
     ) -> Result<Self, StartError> {
-        Self::start_on(ClientListeners::open(&mut config).await?, config, None, prometheus, shutdown).await
+        Self::start_on(ClientListeners::open(&mut config).await?, config, None, None, prometheus, shutdown)
+            .await
     }
 
     /// Starts a frontend like [`Self::start`], on listeners that were opened for this `config`. With a `succession`,
@@ -128,16 +134,18 @@ impl Frontend {
     pub fn start_on(
         listeners: ClientListeners,
         config: Config,
+        outbox: Option<Arc<dyn Outbox>>,
         succession: Option<Succession>,
         prometheus: Option<PrometheusHandle>,
         shutdown: CancellationToken,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
-        Box::pin(Self::start_tasks(listeners, config, succession, prometheus, shutdown))
+        Box::pin(Self::start_tasks(listeners, config, outbox, succession, prometheus, shutdown))
     }
 
     async fn start_tasks(
         ClientListeners { resp, rest }: ClientListeners,
         mut config: Config,
+        outbox: Option<Arc<dyn Outbox>>,
         succession: Option<Succession>,
         prometheus: Option<PrometheusHandle>,
         shutdown: CancellationToken,
@@ -158,6 +166,9 @@ impl Frontend {
         let config = Arc::new(config);
         let dates = succession.as_ref().map_or_else(|| SettingDates::now(&config), |it| it.dates.clone());
         let (shared, reports) = Shared::dated(config.clone(), dates);
+        if let Some(outbox) = outbox {
+            shared.outbox.get_or_init(|| outbox);
+        }
         let routes = lifecycle::routes(shared.clone());
         let (liveness_thread, liveness) = RuntimeThread::start("liveness").map_err(StartError::Liveness)?;
         let rest_in_stalls = rest.duplicate(&liveness).map_err(StartError::Liveness)?;

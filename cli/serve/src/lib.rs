@@ -25,6 +25,7 @@ use tercet_common::UnixMillis;
 use tercet_config::Config;
 use tercet_frontend::{ClientListeners, Frontend, Incumbent, Succession};
 use tercet_os::thread::RuntimeThread;
+use tercet_outbox::Outbox;
 use tercet_session::abandonment::Pauses;
 use tercet_users::SettingDates;
 use tercet_worker::sole::{BYTES_MAX_DEFAULT, Life, Sole, Waiting};
@@ -57,6 +58,7 @@ pub struct Settings {
     pub frontend: Config,
     /// The worker's settings. Its `frontends` are filled in once the frontend has its port.
     pub worker: tercet_worker::Config,
+    pub outbox: Option<Arc<dyn Outbox>>,
     /// Where standbys check that this process serves.
     pub beacon: SocketAddr,
     /// The setting `database-bytes-max`, unless it is left out.
@@ -83,7 +85,7 @@ pub async fn live(
     earlier: Option<EarlierLife>,
     shutdown: &CancellationToken,
 ) -> anyhow::Result<EarlierLife> {
-    let Settings { frontend: mut config, worker, beacon, bytes_max, metrics, announce } = settings;
+    let Settings { frontend: mut config, worker, outbox, beacon, bytes_max, metrics, announce } = settings;
     earlier.iter().for_each(|earlier| earlier.keep_ports(&mut config));
     let listeners = ClientListeners::open(&mut config).await?;
     let (_thread, runtime) = RuntimeThread::start(WORKER_THREAD).context("starting the worker's thread")?;
@@ -127,7 +129,8 @@ pub async fn live(
     let succession =
         Succession { dates: dates.clone(), predecessors: predecessors.retentions(UnixMillis::now()) };
     let frontend =
-        Frontend::start_on(listeners, config.clone(), Some(succession), metrics, closing.clone()).await?;
+        Frontend::start_on(listeners, config.clone(), outbox, Some(succession), metrics, closing.clone())
+            .await?;
     let ended_at = |position| EarlierLife::new(&config, position, &dates, predecessors.clone());
     worker.frontends = vec![frontend.addresses.grpc.to_string()];
     let starting = on(&runtime, async move { (sole.start(worker, None).await, sole) });

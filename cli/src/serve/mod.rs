@@ -95,7 +95,8 @@ pub(crate) fn run(ServeArgs { settings, launch, earlier_life }: ServeArgs) -> an
                 ending.cancel();
             }));
         }
-        let settings = Settings { frontend, worker, beacon, bytes_max, metrics, announce };
+        let outbox = crate::outbox::of(&frontend, Some(&worker))?;
+        let settings = Settings { frontend, worker, outbox, beacon, bytes_max, metrics, announce };
         let life = Box::pin(tercet_serve::live(settings, sole, earlier_life, &ending)).await?;
         ended = Some(life).filter(|_| !shutdown.is_cancelled());
         Ok(())

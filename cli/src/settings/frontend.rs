@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use tercet_common::message::LEASE_MAX;
-use tercet_config::{Config, KeptValues, NameField, RingWorker};
+use tercet_config::{Config, KeptValues, NameField, OutboxPlace, RingWorker};
 use tercet_settings::{Secret, Setting, Settings};
 
 use super::process::{Process, RoleSettings};
@@ -32,6 +32,9 @@ pub(crate) fn read(
     let (mut config, process) = read_except(&mut r, &[]);
     r.require_cluster_secret(config.grpc_listen, config.cluster_secret.is_some());
     check_sentinel(&mut r, &config, config.sentinel_listen.is_some());
+    if config.outbox == Some(OutboxPlace::OwnDatabase) {
+        r.problem("`outbox` needs the URL of the application's database: `yes` is only for `tercet serve`");
+    }
     check_ports(&mut r, &config, config.grpc_listen);
     let plan = process.memory(environment).map(|memory| plan_frontend(&r, &mut config, memory));
     r.finish(Some(RoleSettings { config, process, plan }))
@@ -265,6 +268,8 @@ mod tests {
             ("follower-backlog-bytes", "16MiB"),
             ("follower-json", "yes"),
             ("follower-field-expiry", "yes"),
+            ("outbox", "postgres://shop@db/shop"),
+            ("outbox-user", "jobs"),
             ("redis-version", "8.0.0"),
             ("cluster-enabled", "yes"),
             ("standby-role", "replica"),

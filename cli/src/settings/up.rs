@@ -10,6 +10,8 @@ use clap::{Arg, Args, Command};
 use tercet_cli::address;
 use tercet_cli::args::{PasswordArgs, PlaceArgs};
 use tercet_config::parse::{file_mode, socket_path};
+use tercet_config::{Config, OutboxPlace};
+use tercet_settings::Settings;
 use tercet_settings::parse::path;
 
 use super::local::{self, LocalSettings, Supplied};
@@ -76,6 +78,9 @@ options! {
         /// say `off`
         #[arg(long, value_name = "URL", env = "TERCET_ARCHIVE", hide_env_values = true)]
         archive: Option<String>,
+        /// Run the commands that SQL transactions send in the database at this URL
+        #[arg(long, value_name = "URL", env = "TERCET_OUTBOX", hide_env_values = true)]
+        outbox: Option<String>,
 
         #[command(flatten)]
         password: PasswordArgs,
@@ -139,7 +144,7 @@ impl UpArgs {
     /// Takes the options that no flag or variable has given from the file, and checks all settings, except for
     /// [those that need certificates](LocalSettings::check_tls).
     pub(crate) fn read_settings(&mut self, environment: &dyn Environment) -> Result<LocalSettings, Problems> {
-        local::read(self.config.clone().as_deref(), environment, |file| {
+        let mut settings = local::read(self.config.clone().as_deref(), environment, |file| {
             if environment.set("TERCET_SHARDS").is_some() {
                 file.file.remove("shards");
             }
@@ -159,6 +164,11 @@ impl UpArgs {
                     .get("archive", |text| Ok::<_, String>(text.to_owned()))
                     .filter(|url| !url.is_empty());
             }
+            self.outbox =
+                self.outbox.take().filter(|url| !url.is_empty()).or_else(|| file.file.get("outbox").cloned());
+            if self.outbox.as_ref().is_some_and(|url| !is_outbox_of_application(url)) {
+                file.problem("`outbox` must be the postgres:// URL of the application's database, or `no`");
+            }
             self.unix.fill(file);
             if self.unix.unixsocket.is_none() && self.unix.unixsocketperm.is_some_and(|mode| mode != 0) {
                 file.problem("`unixsocketperm` needs a socket: set `unixsocket` too");
@@ -171,7 +181,10 @@ impl UpArgs {
                 file.problem("--password is empty: leave it out. TERCET_RESET_DEFAULT_USER=yes takes a kept password away");
             }
             Supplied { sentinel_port: self.sentinel.is_some() }
-        })
+        })?;
+        // As a variable, the URL and its password stay out of the process list.
+        self.outbox.iter().for_each(|url| settings.parts.set_value("outbox", url));
+        Ok(settings)
     }
 }
 
@@ -189,6 +202,12 @@ impl TlsArgs {
     pub(crate) fn is_on(&self) -> bool {
         self.tls == Some(true) || self.tls_auth_clients == Some(true) || self.tls_cert.is_some()
     }
+}
+
+/// Whether the text is a valid setting `outbox`, other than `yes`: the databases of `tercet up` are its own.
+fn is_outbox_of_application(text: &str) -> bool {
+    let mut config = Config::new(Vec::new());
+    config.set("outbox", text).is_ok() && config.outbox != Some(OutboxPlace::OwnDatabase)
 }
 
 fn worker_count(text: &str) -> Result<u16, String> {

@@ -4,6 +4,7 @@ mod cleaners;
 mod copies;
 mod doctor;
 mod other_users;
+mod outbox;
 mod rotation;
 mod schemas;
 mod standby;

@@ -124,6 +124,10 @@ metrics! {
     ARCHIVE_FAILING = Gauge "tercet_archive_failing" [] "1 while the archive's last upload, base or clean-up has failed.";
     ARCHIVE_UPLOADED = Counter "tercet_archive_uploaded_bytes_total" [] "Bytes of log and bases written to the archive.";
     ARCHIVE_GAPS = Counter "tercet_archive_gaps_total" [] "Times that the archive has missed changes.";
+    OUTBOX_LAG = Gauge "tercet_outbox_lag_seconds" [] "The longest time for which a committed transaction may have waited in the outbox.";
+    OUTBOX_FAILED = Gauge "tercet_outbox_failed_commands" [] "Rows in the table tercet_outbox.failed, counted up to 10,000.";
+    OUTBOX_TRANSACTIONS = Counter "tercet_outbox_transactions_total" ["outcome"]
+        "SQL transactions taken from the outbox, by outcome: ran, or failed if any of its commands did.";
     PAGE_CACHE_BYTES = Gauge "tercet_page_cache_bytes" [] "Memory that cached pages take.";
     TAKEOVERS = Counter "tercet_partition_takeovers_total" ["outcome"] "Partition take-overs that ended, by outcome (owned, failed).";
     PARTITIONS_OWNED = Gauge "tercet_partitions_owned" [] "Partitions that this frontend owns.";

@@ -35,7 +35,7 @@ names! {
     DiskNearlyFull, CopyingPaused, LossWouldNotFit, SharedServer,
     VacuumBlocked, UnderReplicated, DamagedKeys, DamageBlocksKeys, DamageUnrepaired,
     DamageFound, SearchImpaired, NotTheOriginal, ArchiveBehind, ArchiveWithoutBase, FollowerBehind,
-    FollowerGone, FollowerIncomplete,
+    FollowerGone, FollowerIncomplete, OutboxBehind, OutboxFailures,
     Demoted, ClockSkew, SlowDns, CertificateExpiring, CertificateExpired, BackgroundWorkFailing, WritesSlowed,
     MixedVersions,
 }

@@ -151,6 +151,24 @@ groups:
           summary: "The clock of {{ $labels.part }} differs from the workers' majority"
           description: "The majority's time counts. If most workers' clocks go wrong, keys can expire early."
           runbook: deploy/prometheus/RUNBOOK.md#clockskew
+      - alert: OutboxBehind
+        expr: max by (cluster, condition, part) (tercet_condition{condition="OutboxBehind"})
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Commands from SQL transactions are waiting"
+          description: "None is lost. `tercet status` gives the cause."
+          runbook: deploy/prometheus/RUNBOOK.md#outboxbehind
+      - alert: OutboxFailures
+        expr: max by (cluster, condition, part) (tercet_condition{condition="OutboxFailures"})
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Commands from SQL transactions have failed"
+          description: "The table `tercet_outbox.failed` has them, with their replies."
+          runbook: deploy/prometheus/RUNBOOK.md#outboxfailures
       - alert: DiskFilling
         # It goes on when the condition turns into DiskNearlyFull, which raises ConditionHolds too.
         expr: max by (cluster, part) (tercet_condition{condition=~"DiskFilling|DiskNearlyFull"})

@@ -573,6 +573,34 @@ tests:
               description: "`tercet status` gives the cause and the remedy, and the runbook has a section WriteQuorumLost."
               runbook: deploy/prometheus/RUNBOOK.md#conditionholds
 
+  - name: an outbox that is behind and has failures, until both are mended
+    interval: 1m
+    input_series:
+      - series: 'tercet_condition{cluster="t",instance="f1",condition="OutboxBehind",part="cluster",severity="problem"}'
+        values: '1x6 stale'
+      - series: 'tercet_condition{cluster="t",instance="f1",condition="OutboxFailures",part="cluster",severity="problem"}'
+        values: '1x6 stale'
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: OutboxBehind
+        exp_alerts:
+          - exp_labels: { severity: warning, cluster: t, condition: OutboxBehind, part: cluster }
+            exp_annotations:
+              summary: "Commands from SQL transactions are waiting"
+              description: "None is lost. `tercet status` gives the cause."
+              runbook: deploy/prometheus/RUNBOOK.md#outboxbehind
+      - { eval_time: 8m, alertname: OutboxBehind }
+      - eval_time: 2m
+        alertname: OutboxFailures
+        exp_alerts:
+          - exp_labels: { severity: warning, cluster: t, condition: OutboxFailures, part: cluster }
+            exp_annotations:
+              summary: "Commands from SQL transactions have failed"
+              description: "The table `tercet_outbox.failed` has them, with their replies."
+              runbook: deploy/prometheus/RUNBOOK.md#outboxfailures
+      - { eval_time: 8m, alertname: OutboxFailures }
+      - { eval_time: 6m, alertname: ConditionHolds }
+
   - name: a second site that lags briefly, and then for long
     interval: 1m
     input_series:

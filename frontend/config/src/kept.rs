@@ -21,8 +21,8 @@ pub const OFF: &str = "off";
 const LIMIT: &str = "maxmemory";
 const POLICY: &str = "maxmemory-policy";
 
-/// The values of kept settings by their names, each as a user would write it. One for certificates only says that
-/// there are some.
+/// The values of kept settings by their names, each as a user would write it. One for certificates or an outbox only
+/// says that the setting is set.
 pub type KeptValues = BTreeMap<String, String>;
 
 /// The error that a frontend lacks settings of its cluster, and cannot take them over. It has a sentence for each.
@@ -61,6 +61,8 @@ impl Config {
             ("archive-backlog-bytes", if_so(backlog > usual.archive_backlog_bytes, &backlog.to_string())),
             ("follower-json", if_so(self.follower_json, "yes")),
             ("follower-field-expiry", if_so(self.follower_field_expiry, "yes")),
+            ("outbox", if_so(self.outbox.is_some(), "set")),
+            ("outbox-user", if_changed!(outbox_user)),
         ]
     }
 
@@ -118,6 +120,8 @@ impl Config {
                 "archive" => {
                     lack(&format!("`{key}` {value}, which a copy of the cluster must not be given"), OFF)
                 }
+                // The commands of SQL transactions would pile up unnoticed. The URL is not kept, since it is a secret.
+                "outbox" => lack(&format!("`{key}`"), "no"),
                 // The memory has been divided for smaller values.
                 "value-bytes-max" if alone.value_bytes_max > self.value_bytes_max => {
                     lack(&format!("`{key}` {value}"), &self.value_bytes_max.to_string());
@@ -144,7 +148,7 @@ mod tests {
     use super::*;
 
     /// A value for each setting that a frontend can take over, and the value that takes it away.
-    const TAKEN_OVER: [(&str, &str, &str); 13] = [
+    const TAKEN_OVER: [(&str, &str, &str); 14] = [
         ("debug-commands", "none", "sleep"),
         ("databases", "32", "16"),
         ("value-bytes-max", "1MiB", "64MiB"),
@@ -158,6 +162,7 @@ mod tests {
         ("archive-backlog-bytes", "8GiB", "1GiB"),
         ("follower-json", "yes", "no"),
         ("follower-field-expiry", "yes", "no"),
+        ("outbox-user", "jobs", "default"),
     ];
 
     fn stating(settings: impl IntoIterator<Item = (&'static str, &'static str)>) -> Config {
@@ -194,6 +199,7 @@ mod tests {
             ("tls-client-ca", "set", "off"),
             ("cluster-tls-cert", "set", "off"),
             ("archive", "s3://bucket/kv", "off"),
+            ("outbox", "set", "no"),
             ("value-bytes-max", "134217728", "67108864"),
         ] {
             let kept = KeptValues::from([(key.to_owned(), value.to_owned())]);

@@ -3,6 +3,7 @@
 mod earlier;
 mod kept;
 mod location;
+mod outbox;
 pub mod parse;
 mod shared;
 
@@ -28,6 +29,8 @@ pub use tercet_tls::{CertifiedNames, NameField};
 pub use self::kept::{KeptValues, LeftOut, OFF};
 use self::kept::{archive_or_off, directory_or_off};
 pub use self::location::{Location, is_mistaken_path};
+pub use self::outbox::OutboxPlace;
+use self::outbox::{outbox_place, user_name};
 use self::parse::*;
 pub use self::shared::SharedSetting;
 use self::shared::{as_location, as_seconds, as_text, as_yes_no, if_set, never, presence, unordered};
@@ -289,6 +292,15 @@ settings! {
         /// Send the expiry of hash fields also to followers that are not recognised as Redis 8
         #[setting("follower-field-expiry", "YES|NO", default = "no", parse = yes_no, compare = as_yes_no)]
         pub follower_field_expiry: bool,
+
+        /// Run the commands that SQL transactions send: `yes` for the database of `tercet serve`, or a database's URL
+        #[setting("outbox", "NO|YES|URL", default = "no", parse = outbox_place, compare = presence)]
+        /// The binary connects to that database, and hands it to the frontend.
+        pub outbox: Option<OutboxPlace>,
+
+        /// The user with whose permissions the commands of `outbox` run
+        #[setting("outbox-user", "NAME", default = "default", parse = user_name, compare = as_text)]
+        pub outbox_user: String,
 
         /// The Redis version that INFO and HELLO announce
         #[setting("redis-version", "X.Y.Z", default = "7.2.4", parse = redis_version, compare = as_text)]

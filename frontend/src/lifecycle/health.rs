@@ -52,6 +52,7 @@ impl Driver {
             ));
         }
         own.extend(self.running().flat_map(|held| held.cluster.refused_places()));
+        own.extend(tercet_outbox::examine(self.running().map(|held| &*held.outbox)));
         own.extend(config.tls.iter().chain(&config.cluster_tls).flat_map(Tls::symptoms));
         own.extend(self.retention_symptom());
         own.extend(tercet_os::dns::trouble().map(|cause| Symptom::new(Name::SlowDns, cause)));

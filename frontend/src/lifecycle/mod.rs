@@ -50,6 +50,7 @@ use tercet_common::Incarnation;
 use tercet_config::{Config, LeftOut};
 use tercet_coordinator::shards::Shards;
 use tercet_hub::ledger::Ledger;
+use tercet_outbox::Outbox;
 use tercet_proto::frontends::{Placement, Report};
 use tercet_resp::server::drain_timeout;
 use tercet_resp::socket::read_ahead_budget;
@@ -110,6 +111,8 @@ pub(crate) struct Shared {
     dates: SettingDates,
     /// The reason why this frontend must not serve, once it has found one. It then stops.
     pub(crate) refusal: OnceLock<LeftOut>,
+    /// The outbox whose commands this frontend runs, if it has one. It is set before the driver starts.
+    pub(crate) outbox: OnceLock<Arc<dyn Outbox>>,
     pub(crate) commands: CommandThreads,
     /// The pauses of this process. The liveness thread gives the pulses.
     pauses: Arc<Pauses>,
@@ -151,6 +154,7 @@ impl Shared {
             config,
             dates,
             refusal: OnceLock::new(),
+            outbox: OnceLock::new(),
             pauses: commands.pauses.clone(),
             commands,
             route: watch::Sender::new(Route::Wait),

@@ -11,6 +11,7 @@ use tercet_coordinator::shards::OwnShard;
 use tercet_membership::MembershipHandle;
 use tercet_membership::reconciler::{CLOSE_TIMEOUT, Ending};
 use tercet_os::fail_stop::vital;
+use tercet_outbox::{Progress, Relay};
 use tercet_resp::server::drain_timeout;
 use tercet_ring::shards::Shard;
 use tercet_ring::shards::plan::Stage;
@@ -21,7 +22,7 @@ use tercet_session::resharding::check_sites;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use super::election::Workers;
 use super::gateways::{Gateways, Instance};
@@ -57,6 +58,8 @@ pub(super) struct TenureHandle {
     /// Whether this tenure has owned all its partitions, so that the workers refuse its predecessors in each.
     pub(super) has_fenced: bool,
     pub(super) watchdog: Watchdog,
+    /// The progress of the shard's relay of the outbox.
+    pub(super) outbox: Arc<Progress>,
     steps_taken: u64,
     began: Instant,
 }
@@ -73,6 +76,7 @@ impl TenureHandle {
         let state = State { stage: Stage::Recovering, own: None, closed_in: 0 };
         let (sender, states) = watch::channel(state.clone());
         let (ending, endings) = watch::channel(None);
+        let outbox = Arc::<Progress>::default();
         let task = Task {
             cluster: cluster.clone(),
             coordinator: coordinator.clone(),
@@ -80,6 +84,7 @@ impl TenureHandle {
             membership,
             shared: shared.clone(),
             states: sender,
+            outbox: outbox.clone(),
         };
         shared.ending.spawn(vital(task.run(ring, endings)).boxed());
         let (watchdog, began) = (Watchdog::default(), Instant::now());
@@ -92,6 +97,7 @@ impl TenureHandle {
             ending,
             has_fenced: false,
             watchdog,
+            outbox,
             steps_taken: 0,
             began,
         }
@@ -138,6 +144,7 @@ struct Task {
     membership: Arc<MembershipHandle>,
     shared: Arc<Shared>,
     states: watch::Sender<State>,
+    outbox: Arc<Progress>,
 }
 
 impl Task {
@@ -203,6 +210,11 @@ impl Task {
         let own = OwnShard::new(self.coordinator.clone());
         self.states.send_modify(|state| state.own = Some(own.clone()));
         self.enter(Stage::Serving);
+        let relay = self.shared.outbox.get().map(|outbox| {
+            let relay =
+                Relay::new(self.gateways.resp.clone(), own.clone(), outbox.clone(), self.outbox.clone());
+            AbortOnDropHandle::new(tokio::spawn(vital(relay.run())))
+        });
         if endings.wait_for(Option::is_some).await.is_err() {
             return;
         }
@@ -216,6 +228,7 @@ impl Task {
         if !have_ended {
             tracing::warn!(%slots, "handing over although some commands have not ended");
         }
+        drop(relay);
         if *endings.borrow() == Some(Ending::Close)
             && let ((), Err(reason)) = tokio::join!(biased; self.cluster.give_lease_back(), self.close())
         {

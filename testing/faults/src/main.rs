@@ -24,6 +24,7 @@ mod health;
 mod judge;
 mod load;
 mod memory;
+mod outbox;
 mod pressure;
 mod proxy;
 mod replicas;

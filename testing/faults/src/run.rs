@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use rand::RngExt;
+use tercet_harness::postgres::TestPostgres;
 use tercet_harness::progress::Progress;
 use tokio::time::Instant;
 
@@ -13,6 +14,7 @@ use crate::cluster::binary::Binary;
 use crate::faults::{Kind, Needs};
 use crate::judge::{history_of, judge};
 use crate::load::{Load, Tally};
+use crate::outbox::Application;
 use crate::replicas::{Comparison, Difference, rows_of, wait_until_equal};
 use crate::report::{Report, millis, write_stories};
 use crate::seed::Seed;
@@ -86,7 +88,17 @@ async fn attempt(
     report: &mut Report,
 ) -> anyhow::Result<()> {
     let seed = Seed::new(settings.seed, kind.name);
-    let mut cluster = Cluster::start(binary, settings.workers, settings.shards, kind.has_standby()).await?;
+    // Frontends behind proxies are started in another way, without the setting `outbox`.
+    let server =
+        matches!(kind.needs, Needs::Frontends { has_proxies: false, .. }).then(|| TestPostgres::start(&[]));
+    let database = server.as_ref().map(TestPostgres::create_database);
+    let env = Vec::from_iter(database.as_deref().map(|database| ("TERCET_OUTBOX", database)));
+    let mut cluster =
+        Cluster::start_with(binary, settings.workers, settings.shards, kind.has_standby(), &env).await?;
+    let application = match &database {
+        Some(database) => Some(Application::start(binary, database, &seed).await?),
+        None => None,
+    };
     match kind.needs {
         Needs::Links => cluster.put_behind_links().await.context("putting workers behind proxies")?,
         Needs::SmallDisks => {
@@ -100,7 +112,14 @@ async fn attempt(
     }
     cluster.wait_until_whole(HEAL_DEADLINE).await?;
     let load = Load::start(cluster.resp().await?, cluster.shards, settings.clients, settings.rate, &seed);
-    let outcome = rounds(kind, settings, &seed, &mut cluster, &load, progress, report).await;
+    let outcome = async {
+        rounds(kind, settings, &seed, &mut cluster, &load, progress, report).await?;
+        if let Some(application) = application {
+            report.violations.extend(application.finish(cluster.resp().await?[0]).await?);
+        }
+        anyhow::Ok(())
+    }
+    .await;
     let judged = finish(kind, &mut cluster, load, progress, report).await;
     if outcome.is_err() || judged.is_err() || !report.violations.is_empty() {
         cluster.copy_logs(&evidence(settings, kind).join("logs"))?;

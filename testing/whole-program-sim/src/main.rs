@@ -82,6 +82,9 @@ struct Arguments {
     /// Give every seed large values, and little memory for them
     #[arg(long, conflicts_with_all = ["sites", "remedy"])]
     large_values: bool,
+    /// Give every seed an application that sends commands from its SQL transactions
+    #[arg(long, conflicts_with_all = ["sites", "remedy", "shards", "cluster_scene"])]
+    outbox: bool,
     /// Let every seed run `tercet serve` on one database
     #[arg(long, conflicts_with_all = ["only", "without_faults", "sites", "remedy", "large_values"])]
     serve: bool,
@@ -117,6 +120,7 @@ impl Arguments {
             && self.shards.is_none()
             && self.cluster_scene.is_none()
             && !self.large_values
+            && !self.outbox
             && !self.serve;
         let serve = self.serve || is_free && sole::has_seed(seed);
         Choices {
@@ -125,6 +129,7 @@ impl Arguments {
             remedy: self.remedy,
             shard_story: self.shards,
             large_values: self.large_values,
+            outbox: self.outbox || is_free && clients::outbox::has_seed(seed),
             serve,
             scene: self.scene,
             cluster_scene: self.cluster_scene.or(ClusterScene::of_seed(seed).filter(|_| is_free)),
@@ -201,6 +206,7 @@ fn run_in_child(seed: u64, arguments: &Arguments) -> Vec<String> {
     child.args(option("scene", arguments.scene));
     child.args(option("cluster-scene", arguments.cluster_scene));
     child.args(arguments.large_values.then_some("--large-values"));
+    child.args(arguments.outbox.then_some("--outbox"));
     child.args(arguments.serve.then_some("--serve"));
     child.args(arguments.mutant.map(|mutant| format!("--mutant={}", mutant.name())));
     let output = child.output().expect("this program can be started");

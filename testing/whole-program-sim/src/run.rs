@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::clients::follower::Follower;
 use crate::clients::large::OpenSnapshots;
 use crate::clients::lifetimes::Lifetimes;
+use crate::clients::outbox::Application;
 use crate::clients::progress::{self, Progress};
 use crate::clients::{self, archive, health, recovery};
 use crate::damage::Victim;
@@ -113,6 +114,8 @@ pub(crate) enum Violation {
     Settings,
     /// A write ran although its client had given it up while it waited.
     Abandoned,
+    /// The commands of a SQL transaction were lost, ran twice, in part, out of order, or without a commit.
+    Outbox,
 }
 
 /// The state of the *rounds* of faults, which are the periods in which faults may begin.
@@ -134,6 +137,8 @@ pub(crate) struct Run {
     pub(crate) foreigner: OnceLock<Foreigner>,
     pub(crate) lifetimes: Lifetimes,
     pub(crate) follower: Follower,
+    /// The application that sends commands through its outbox, if the seed has one.
+    pub(crate) application: Option<Application>,
     pub(crate) open_snapshots: OpenSnapshots,
     pub(crate) progress: Progress,
     pub(crate) shelters: Shelters,
@@ -354,11 +359,12 @@ pub(crate) struct RunOutcome {
 /// product's statics and threads stay behind.
 pub(crate) fn simulate(seed: u64, choices: Choices) -> RunOutcome {
     os::simulate(seed);
-    let Choices { remedy, shard_story, serve, scene, cluster_scene, .. } = choices;
+    let Choices { remedy, shard_story, serve, scene, cluster_scene, outbox, .. } = choices;
     let scenario = remedy.into_iter().fold(Scenario::draw(choices), Scenario::for_remedy);
     let scenario = shard_story.into_iter().fold(scenario, Scenario::for_shard_story);
     let scenario = cluster_scene.into_iter().fold(scenario, Scenario::for_cluster_scene);
     let scenario = if serve { scenario.for_serve(scene) } else { scenario };
+    let scenario = if outbox { scenario.with_outbox() } else { scenario };
     note!("{scenario:?}");
     let _archive = scenario.has_archive.then(archive::Directory::create);
     let (actions, inbox) = mpsc::channel();
@@ -367,6 +373,7 @@ pub(crate) fn simulate(seed: u64, choices: Choices) -> RunOutcome {
         foreigner: OnceLock::new(),
         lifetimes: Lifetimes::default(),
         follower: Follower::default(),
+        application: scenario.has_outbox.then(|| Application::new(scenario.has_one_database)),
         open_snapshots: OpenSnapshots::default(),
         shelters: Shelters::new(scenario.machines()),
         rounds: watch::Sender::default(),

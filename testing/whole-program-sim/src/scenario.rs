@@ -33,6 +33,7 @@ pub(crate) struct Choices {
     pub(crate) remedy: Option<Remedy>,
     pub(crate) shard_story: Option<ShardStory>,
     pub(crate) large_values: bool,
+    pub(crate) outbox: bool,
     pub(crate) serve: bool,
     pub(crate) scene: Option<Scene>,
     pub(crate) cluster_scene: Option<ClusterScene>,
@@ -77,6 +78,8 @@ pub(crate) struct Scenario {
     /// Whether a simulated follower reads the replication stream. It is set only if the cluster begins with one shard,
     /// and the seed has no further sites.
     pub(crate) has_follower: bool,
+    /// Whether an application sends commands from its SQL transactions.
+    pub(crate) has_outbox: bool,
     /// Whether the seed runs `tercet serve`.
     pub(crate) has_one_database: bool,
     /// Whether the store has an archive. A cluster has one only in a scene or a story, or with large values and without
@@ -158,7 +161,7 @@ pub(crate) struct Clients {
 impl Scenario {
     pub(crate) fn draw(choices: Choices) -> Self {
         let large_values = choices.large_values;
-        let sites = if large_values { None } else { Plan::draw(&choices) };
+        let sites = if large_values || choices.outbox { None } else { Plan::draw(&choices) };
         let (frontends, workers, shards) =
             (pick(&[1, 2, 2, 3, 3]), pick(&[3, 3, 4]), pick(&[1, 1, 1, 2, 2, 3]));
         let mut faults = Fault::value_variants().to_vec();
@@ -223,6 +226,7 @@ impl Scenario {
             },
             scarcity: is_scarce.then(Scarcity::draw),
             has_follower,
+            has_outbox: false,
             has_one_database: false,
             has_archive: read_large_values && !has_mistakes && chance(0.75),
             sites,
@@ -319,6 +323,12 @@ impl Scenario {
             sites: None,
             ..self
         }
+    }
+
+    /// Adds an application with an outbox. Its lists must stay to the end, and no follower's model knows them.
+    pub(crate) fn with_outbox(self) -> Self {
+        let clients = Clients { flush: false, fill: false, swap: false, ..self.clients };
+        Self { has_outbox: true, has_follower: false, clients, ..self }
     }
 
     /// Returns how long clients work before the first fault. A standby needs that time to mirror their indexes.

@@ -13,6 +13,7 @@ use tercet_worker::Config as WorkerConfig;
 use tokio_util::sync::CancellationToken;
 
 use crate::clients::archive::Files;
+use crate::clients::outbox;
 use crate::disk::Disk;
 use crate::os::network::{self, Network, ip};
 use crate::os::process::Process;
@@ -246,7 +247,10 @@ impl World {
         let delay = random::millis(1.0, 50.0);
         let part = match machine.program.clone().expect("a program is installed first") {
             Program::Frontend(config) => {
-                tercet_frontend::run(*config, None, shutdown).map_err(|error| format!("{error:?}")).boxed()
+                let outbox = outbox::of(&self.run, number);
+                tercet_frontend::run(*config, outbox, None, shutdown)
+                    .map_err(|error| format!("{error:?}"))
+                    .boxed()
             }
             Program::Worker(mut config, disk) => {
                 config.grpc_listen.set_ip(ip(machine.host));

@@ -136,6 +136,15 @@ fn long_every_mutant_of_copies_and_restores_is_caught() {
     }
 }
 
+#[test]
+#[ignore = "long: takes minutes"]
+fn long_the_mutants_of_the_outbox_are_caught() {
+    for mutant in ["outbox-receipt-ignored", "outbox-running-forgotten", "outbox-past-restore"] {
+        let report = assert_is_noticed(mutant, &["--outbox", "--only", "crash,failover"]);
+        assert!(report.contains("violation Outbox"), "{mutant}: {report}");
+    }
+}
+
 /// Checks that each story of shards passes, and fails with its mutants. The stories leave nothing to chance, so one seed is
 /// enough.
 #[test]

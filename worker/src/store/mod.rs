@@ -34,6 +34,7 @@ pub(crate) use memtable::LOGGED_ROW_BYTES_MAX;
 pub(crate) use packed::PackedRow;
 pub use postgres::PostgresStore;
 pub use postgres::candidate::{Schema, Used};
+pub use postgres::connector::Connector;
 pub use postgres::conninfo::WITHOUT_ENVIRONMENT;
 pub use postgres::error::Cause;
 pub use postgres::examine::{Examined, examine, rebuild_records};

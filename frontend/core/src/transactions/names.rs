@@ -174,6 +174,11 @@ pub fn receipts_in(partition: PartitionId, id: u128) -> Key {
     key(Database::RECEIPTS, format!("{{{}}}{id:x}", tag_of(partition)))
 }
 
+/// The receipts of the outbox's transactions that write in this partition.
+pub fn outbox_receipts(partition: PartitionId) -> Key {
+    key(Database::RECEIPTS, format!("{{{}}}outbox", tag_of(partition)))
+}
+
 /// Says which request an `Idempotency-Key` belongs to, once the cluster has had shards.
 pub fn request(id: u128) -> Key {
     key(Database::RECEIPTS, format!("request.{id:x}"))

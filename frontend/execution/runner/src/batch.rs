@@ -88,6 +88,17 @@ pub fn start(
     })
 }
 
+/// Prepares the commands of a MULTI that watches no key, and returns the program that runs them. The caller may run
+/// several such programs in one transaction. Each of the `steps` must be a call, a program or a refusal.
+pub async fn prepare(coordinator: &Coordinator, steps: Vec<QueuedCommand>) -> Program {
+    let mut work = Vec::with_capacity(steps.len());
+    for step in steps {
+        work.push(Work::of(coordinator, step).await);
+        tokio::task::consume_budget().await;
+    }
+    program(Vec::new(), work)
+}
+
 async fn run(
     writes: Option<OpenWrites>,
     coordinator: Coordinator,

@@ -32,6 +32,7 @@ mod monitor;
 pub mod multi;
 pub mod neighbours;
 pub mod orders;
+pub mod outbox;
 pub mod pause;
 pub mod pipeline;
 pub mod rdb_writer;

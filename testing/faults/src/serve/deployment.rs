@@ -38,6 +38,8 @@ pub(super) struct Deployment {
     pub(super) binary: Binary,
     /// The name of the database.
     database: String,
+    /// The URL at which an application reaches the database, past the processes' switches.
+    pub(super) url: String,
     pub(super) primary: TestPostgres,
     pub(super) standby: TestPostgres,
     logs: tempfile::TempDir,
@@ -50,7 +52,7 @@ pub(super) struct Deployment {
 }
 
 impl Deployment {
-    /// Starts all parts. With `has_places`, the processes have an archive and a `snapshot-dir`.
+    /// Starts all parts. With `has_places`, the processes have an archive and a `snapshot-dir`, and otherwise an outbox.
     pub(super) async fn start(
         binary: &Binary,
         is_synchronous: bool,
@@ -75,6 +77,7 @@ impl Deployment {
             switches: [Direction::new(), Direction::new()],
             binary: binary.clone(),
             database: database.to_owned(),
+            url: format!("postgres://{ROLE}@{address}/{database}"),
             primary,
             standby,
             logs: tempfile::tempdir()?,
@@ -83,7 +86,7 @@ impl Deployment {
             _relays: relays,
             proxies: Proxies::default(),
         };
-        let options = if has_places { deployment.places() } else { Vec::new() };
+        let options = if has_places { deployment.places() } else { vec!["--outbox=yes".to_owned()] };
         for (nth, switch) in deployment.switches.iter().enumerate() {
             let ways = [switch.clone(), switch.clone()];
             let proxy = deployment.proxies.open(address, move |_| ways.clone()).await?;

@@ -29,6 +29,7 @@ use self::deployment::{Deployment, POLL};
 use crate::faults::Kind;
 use crate::judge::{absurdities, judge};
 use crate::load::Load;
+use crate::outbox::Application;
 use crate::proxy::Condition;
 use crate::report::{Report, millis};
 use crate::run::{CALM, Settings, evidence};
@@ -88,6 +89,10 @@ pub(crate) async fn attempt(
     let (seed, may_lose) = (Seed::new(settings.seed, kind.name), fault.loses_writes());
     let has_places = matches!(fault, Fault::Copy | Fault::OtherSettings);
     let deployment = Deployment::start(binary, !may_lose, has_places).await?;
+    let application = match has_places {
+        true => None,
+        false => Some(Application::start(binary, &deployment.url, &seed).await?),
+    };
     let addresses = deployment.processes.iter().map(|process| process.resp).collect();
     let load = Load::start(addresses, 1, settings.clients, settings.rate, &seed);
     let mut trial = Trial { deployment, load, rng: seed.rng("faults"), progress, report };
@@ -96,6 +101,9 @@ pub(crate) async fn attempt(
     // After a round that has failed, the keys may be out of reach.
     let outcome = async {
         outcome?;
+        if let Some(application) = application {
+            report.violations.extend(application.finish(deployment.processes[0].resp).await?);
+        }
         check(load, may_lose, report).await
     }
     .await;

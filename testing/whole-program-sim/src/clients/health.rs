@@ -71,13 +71,18 @@ pub(super) async fn watch(run: Arc<Run>, frontend: usize) {
     }
 }
 
-/// Returns the health conditions without those about followers and the archive. These may well be behind while writes
+/// Returns the health conditions without those about followers, the archive and the outbox. These may well be behind while writes
 /// fail, but that does not explain the failure.
 fn without_readers(mut told: Vec<Condition>) -> Vec<Condition> {
     told.retain(|condition| {
         !matches!(
             &*condition.name,
-            "FollowerBehind" | "FollowerGone" | "ArchiveBehind" | "ArchiveWithoutBase"
+            "FollowerBehind"
+                | "FollowerGone"
+                | "ArchiveBehind"
+                | "ArchiveWithoutBase"
+                | "OutboxBehind"
+                | "OutboxFailures"
         )
     });
     told

@@ -16,6 +16,7 @@ mod indexes;
 pub(crate) mod large;
 pub(crate) mod lifetimes;
 mod messages;
+pub(crate) mod outbox;
 pub(crate) mod probes;
 pub(crate) mod progress;
 pub(crate) mod quitters;
@@ -75,6 +76,9 @@ pub(crate) fn start(run: &Arc<Run>) -> Arc<Subscribers> {
     }
     if run.scenario.has_follower {
         tokio::spawn(follower::work(run.clone()));
+    }
+    if run.scenario.has_outbox {
+        tokio::spawn(outbox::work(run.clone()));
     }
     if clients.change_users {
         users::start(run);

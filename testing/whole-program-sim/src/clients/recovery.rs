@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::connection::{Connection, Reply, call_once};
 use super::data::{Form, Request, Session, read_step};
 use super::messages::Subscribers;
-use super::{databases, follower, http, indexes};
+use super::{databases, follower, http, indexes, outbox};
 use crate::damage;
 use crate::disk::Disk;
 use crate::history::{DOCUMENTS, FIRST_QUEUE, TAGS};
@@ -51,6 +51,7 @@ pub(crate) async fn check(run: &Arc<Run>, subscribers: &Subscribers, following: 
     };
     let try_everything = async {
         read_everything(run, deadline).await?;
+        outbox::check(run, deadline).await?;
         // The follower and the second site have deadlines of their own.
         let began = Instant::now();
         follower::comparison::check(run).await;

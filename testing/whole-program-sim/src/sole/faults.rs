@@ -92,10 +92,14 @@ impl Stage {
         let (disk, nanos) = (&self.database.disk.memory, || clock::now().as_nanos() as u64);
         let state = &self.database.state;
         let (snapshot, notices, kept) = (disk.snapshot(), state.lock().notices.clone(), nanos());
+        let outbox = self.run.application.as_ref().map(|it| (it, it.back_up(&self.run)));
         note!("the database's state is kept, at commit {}", disk.journal_seq());
         meanwhile.await;
         note!("FAULT the database goes back from commit {}", disk.journal_seq());
         disk.restore(&snapshot);
+        if let Some((application, backup)) = outbox {
+            application.restore(backup);
+        }
         state.lock().notices = notices;
         self.rollbacks.lock().push(Rollback { kept, happened: nanos() });
         if chance(0.7) {

@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Database;
 use super::store::RemoteStore;
+use crate::clients::outbox;
 use crate::os::network::ip;
 use crate::run::Run;
 use crate::scenes::settings::Adjustment;
@@ -56,6 +57,7 @@ impl Server {
             let settings = Settings {
                 worker: WorkerConfig { grpc_listen, cluster_id: frontend.cluster_id.clone(), ..worker },
                 frontend,
+                outbox: outbox::of(&self.run, self.machine),
                 beacon: SocketAddr::new(ip(self.machine), 0),
                 bytes_max: None,
                 metrics: None,

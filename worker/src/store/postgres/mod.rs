@@ -25,6 +25,7 @@ mod columns;
 mod commit;
 mod conflict;
 mod connect;
+pub(super) mod connector;
 pub(super) mod conninfo;
 mod control;
 mod count;

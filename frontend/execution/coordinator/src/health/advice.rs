@@ -108,6 +108,13 @@ pub(super) fn of(name: Name) -> (Severity, &'static str) {
         Name::FollowerIncomplete => {
             (Problem, "use a follower that can load them; the frontend's log names the keys")
         }
+        Name::OutboxBehind => {
+            (Problem, "remove the cause; the commands wait in the outbox, and none is lost")
+        }
+        Name::OutboxFailures => (
+            Problem,
+            "read the replies in `tercet_outbox.failed`, then call `tercet_outbox.resend()` or delete the rows",
+        ),
         Name::Demoted => (Warning, "let it follow the other site, or undo it with `tercet promote --force`"),
         Name::ClockSkew => (Problem, "run NTP on every machine"),
         Name::SlowDns => {

@@ -93,6 +93,11 @@ fn start(context: &mut SessionContext<'_>, queue: Queue, watched: Vec<Watched>) 
     })
 }
 
+/// Turns a command that works on keys into a step of a transaction that changes no search index.
+pub(crate) fn step_on_keys(context: &mut SessionContext<'_>, queued: Queued) -> QueuedCommand {
+    step(context, queued, Effect::Keys, false, None)
+}
+
 /// Turns a queued command into a step of EXEC. It `is_unconditional` if no key is watched, and neither it nor an
 /// earlier command may change anything. There is a `plan` if the transaction changes search indexes.
 fn step(

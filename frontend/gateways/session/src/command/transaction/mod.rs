@@ -7,6 +7,7 @@ mod watch;
 use tercet_commands::{Args, Category, CommandError, Flag, Keys, Property, Reply, Syntax, Tips};
 use tercet_runner::Pending;
 
+pub(crate) use self::exec::step_on_keys;
 use super::{Handler, SessionContext, Spec};
 use crate::multi::Queue;
 

@@ -1,0 +1,336 @@
+//! The relay between an outbox and an engine in memory, with a paused clock.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tercet_commands::Reply;
+use tercet_common::mutants::{Mutant, fails_without};
+use tercet_common::{Content, Database, Key, UnixMillis};
+use tercet_config::Config;
+use tercet_coordinator::memory::MemoryEngine;
+use tercet_coordinator::shards::OwnShard;
+use tercet_coordinator::{Busy, Coordinator, OpError};
+use tercet_core::transactions::names;
+use tercet_monitoring::symptom::Name;
+use tercet_session::clients::Peer;
+use tercet_session::command::table::TABLE;
+use tercet_session::exchange::Exchange;
+use tercet_session::gateway::Gateway;
+use tokio::time::{Instant, sleep};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::memory::MemoryOutbox;
+use crate::relay::{RETENTION, UNCLEAR_TIMEOUT};
+use crate::{Progress, Relay, TRANSACTION_BYTES_MAX, examine};
+
+/// A time in which the relay polls several times, but makes no second full poll.
+const MOMENT: Duration = Duration::from_secs(1);
+
+struct Rig {
+    engine: Arc<MemoryEngine>,
+    gateway: Arc<Gateway>,
+    outbox: MemoryOutbox,
+    progress: Arc<Progress>,
+    relay: Option<AbortOnDropHandle<()>>,
+}
+
+impl Rig {
+    fn new() -> Self {
+        Self::with(MemoryEngine::new(), Config::new(Vec::new()))
+    }
+
+    fn with(engine: Arc<MemoryEngine>, config: Config) -> Self {
+        let gateway = Arc::new(Gateway::new(Arc::new(config), Coordinator::new(engine.clone()), &TABLE, 0));
+        gateway.users.assume_none_are_stored();
+        let outbox = MemoryOutbox::new(false, Arc::new(|| Some(Duration::ZERO)));
+        let mut rig = Self { engine, gateway, outbox, progress: Arc::default(), relay: None };
+        rig.restart();
+        rig
+    }
+
+    /// Replaces the relay by one that knows nothing, as a takeover does.
+    fn restart(&mut self) {
+        let shard = OwnShard::new(self.gateway.coordinator.clone());
+        let relay =
+            Relay::new(self.gateway.clone(), shard, Arc::new(self.outbox.clone()), self.progress.clone());
+        self.relay = Some(AbortOnDropHandle::new(tokio::spawn(relay.run())));
+    }
+
+    fn commit(&self, commands: &[&str]) {
+        let transaction = self.outbox.begin();
+        commands.iter().for_each(|command| self.outbox.send(transaction, 0, command));
+        assert!(self.outbox.end(transaction, true));
+    }
+
+    /// Waits until the outbox is empty.
+    async fn drained(&self) {
+        let deadline = Instant::now() + 2 * UNCLEAR_TIMEOUT;
+        while !self.outbox.state().pending.is_empty() {
+            assert!(Instant::now() < deadline, "the outbox is stuck: {:?}", examine([&*self.progress]));
+            sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    /// Runs a client's command, and returns the texts in its reply.
+    async fn ask(&self, line: &str) -> String {
+        fn shown(reply: Reply) -> String {
+            match reply {
+                Reply::Array(items) => Vec::from_iter(items.into_iter().map(shown)).join(" "),
+                Reply::Bulk(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+                Reply::Simple(text) => text.into_owned(),
+                Reply::Integer(number) => number.to_string(),
+                other => format!("{other:?}"),
+            }
+        }
+        let account = self.gateway.users.default_account().clone();
+        let mut exchange = Exchange::new(&self.gateway, Peer::default(), account, Database::ZERO);
+        exchange.send(vec![line.split(' ').map(|word| Bytes::from(word.to_owned())).collect()]);
+        shown(exchange.reply().await.unwrap())
+    }
+
+    async fn queue(&self) -> String {
+        self.drained().await;
+        self.ask("LRANGE q 0 -1").await
+    }
+
+    /// Checks the failed commands, each given as its name and a part of its reply.
+    #[track_caller]
+    fn assert_failed(&self, expected: &[(&str, &str)]) {
+        let failed = self.outbox.state().failed.clone();
+        let fits = failed.iter().zip(expected).all(|((row, reply), (name, part))| {
+            row.words.first().cloned().unwrap_or_default() == *name && reply.contains(part)
+        });
+        assert!(
+            fits && failed.len() == expected.len(),
+            "{:?}",
+            Vec::from_iter(failed.iter().map(|it| &it.1))
+        );
+    }
+
+    fn symptoms(&self) -> Vec<Name> {
+        examine([&*self.progress]).into_iter().map(|symptom| symptom.name).collect()
+    }
+}
+
+fn receipts_of_queue() -> Key {
+    names::outbox_receipts(Key::new(Database::ZERO, "q").unwrap().partition())
+}
+
+#[tokio::test(start_paused = true)]
+async fn transactions_run_in_the_order_of_their_last_commands_and_only_if_they_commit() {
+    let rig = Rig::new();
+    let [early, undone] = [(); 2].map(|()| rig.outbox.begin());
+    rig.outbox.send(early, 0, "RPUSH q b");
+    rig.outbox.send(undone, 0, "RPUSH q never");
+    rig.commit(&["RPUSH q a"]);
+    rig.outbox.send(early, 0, "EVAL return(redis.call('RPUSH',KEYS[1],'c')) 1 q");
+    rig.outbox.end(undone, false);
+    rig.outbox.end(early, true);
+    assert_eq!(rig.queue().await, "a b c");
+    rig.assert_failed(&[]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transaction_that_commits_after_later_ones_keeps_its_place() {
+    let rig = Rig::new();
+    let slow = rig.outbox.begin();
+    rig.outbox.send(slow, 0, "RPUSH q b");
+    rig.commit(&["RPUSH q a"]);
+    sleep(MOMENT).await;
+    rig.outbox.end(slow, true);
+    rig.commit(&["RPUSH q c"]);
+    assert_eq!(rig.queue().await, "a b c");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backlog_of_several_listings_keeps_its_order() {
+    let rig = Rig::new();
+    let first_to_begin = rig.outbox.begin();
+    (0..200).for_each(|n| rig.commit(&[&format!("RPUSH q {n}")]));
+    rig.outbox.send(first_to_begin, 0, "RPUSH q 200");
+    rig.outbox.end(first_to_begin, true);
+    assert_eq!(rig.queue().await, Vec::from_iter((0..=200).map(|n| n.to_string())).join(" "));
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_runs_twice_after_an_uncertain_commit_a_takeover_a_flush_or_a_lost_deletion() {
+    let mut rig = Rig::new();
+    rig.engine.lose_next_commit_answer();
+    rig.outbox.state().refuses_deletions = true;
+    rig.commit(&["RPUSH q a", "INCR q"]);
+    rig.commit(&["RPUSH q b"]);
+    sleep(MOMENT).await;
+    rig.restart();
+    rig.outbox.state().refuses_deletions = false;
+    let before_the_deletion = rig.outbox.state().clone();
+    assert_eq!(rig.queue().await, "a b");
+
+    assert_eq!(rig.ask("FLUSHALL").await, "OK");
+    rig.outbox.restore(before_the_deletion);
+    rig.commit(&["RPUSH q c"]);
+    assert_eq!(rig.queue().await, "c");
+    rig.assert_failed(&[("INCR", "WRONGTYPE")]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_uncertain_commit_that_had_no_effect_is_repeated() {
+    let rig = Rig::new();
+    rig.engine.refuse_next_commit(OpError::Uncertain.into());
+    rig.commit(&["RPUSH q a"]);
+    assert_eq!(rig.queue().await, "a");
+}
+
+#[tokio::test(start_paused = true)]
+async fn ids_that_a_restored_database_gives_out_again_name_new_transactions() {
+    let rig = Rig::new();
+    let empty = rig.outbox.state().clone();
+    rig.commit(&["RPUSH q a"]);
+    rig.drained().await;
+    rig.outbox.restore(empty);
+    rig.commit(&["RPUSH q b"]);
+    rig.commit(&["RPUSH q c"]);
+    assert_eq!(rig.queue().await, "a b c");
+}
+
+#[tokio::test(start_paused = true)]
+async fn receipts_are_dropped_only_when_they_are_old_and_their_rows_are_gone() {
+    let mut rig = Rig::new();
+    let pass_retention = |rig: &Rig, times: i64| {
+        rig.engine.set_now(UnixMillis(1 + times * (RETENTION.as_millis() as i64 + 1)));
+    };
+    pass_retention(&rig, 0);
+    // Each of these is a batch by itself.
+    let large = format!("SET {{q}}large {}", "x".repeat(600_000));
+    let transactions = [["RPUSH q a", &large], ["RPUSH q b", &large]];
+    transactions.iter().for_each(|commands| rig.commit(commands));
+    let with_rows = rig.outbox.state().clone();
+    assert_eq!(rig.queue().await, "a b");
+
+    // The rows come back at once, but no frontend sees them for a long time.
+    rig.outbox.restore(with_rows.clone());
+    pass_retention(&rig, 1);
+    rig.restart();
+    assert_eq!(rig.queue().await, "a b");
+
+    sleep(MOMENT).await;
+    pass_retention(&rig, 2);
+    rig.commit(&["RPUSH q c"]);
+    rig.drained().await;
+    rig.outbox.restore(with_rows);
+    assert_eq!(rig.queue().await, "a b c a b");
+}
+
+#[test]
+fn every_mutant_of_the_outbox_is_caught() {
+    let tests: [(_, fn()); _] = [
+        (
+            Mutant::OutboxReceiptIgnored,
+            nothing_runs_twice_after_an_uncertain_commit_a_takeover_a_flush_or_a_lost_deletion,
+        ),
+        (Mutant::OutboxRunningForgotten, a_transaction_that_commits_after_later_ones_keeps_its_place),
+        (Mutant::OutboxPastRestore, ids_that_a_restored_database_gives_out_again_name_new_transactions),
+        (Mutant::OutboxUncertainDeleted, an_uncertain_commit_that_had_no_effect_is_repeated),
+        (Mutant::OutboxTrimUnsettled, receipts_are_dropped_only_when_they_are_old_and_their_rows_are_gone),
+    ];
+    for (mutant, test) in tests {
+        assert!(fails_without(mutant, test), "{mutant:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn commands_wait_in_order_for_as_long_as_the_store_cannot_take_them() {
+    let rig = Rig::new();
+    rig.commit(&["RPUSH q a"]);
+    for error in [OpError::Busy(Busy::Key), OpError::NotTaken, OpError::Abstained] {
+        rig.engine.fail_with(Some(error.clone()));
+        rig.commit(&["RPUSH q b"]);
+        sleep(2 * UNCLEAR_TIMEOUT).await;
+        let symptoms = examine([&*rig.progress]);
+        assert!(symptoms[0].name == Name::OutboxBehind && symptoms[0].cause.contains(&error.to_string()));
+    }
+    rig.engine.fail_with(None);
+    assert_eq!(rig.queue().await, "a b b b");
+    sleep(MOMENT).await;
+    assert_eq!(rig.symptoms(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_command_fails_alone_and_a_refusal_fails_its_whole_transaction() {
+    let rig = Rig::with(MemoryEngine::with_value_bytes_max(10_000), Config::new(Vec::new()));
+    rig.commit(&["RPUSH q a", "INCR q", "EVALSHA 0 0", "RPUSH q b"]);
+    rig.commit(&["RPUSH q never", &format!("SET large {}", "x".repeat(10_001))]);
+    for refused in
+        ["", "NONSENSE", "LPUSH q", "GET q", "BLPOP q 0", "SELECT 1", "ACL SETUSER x", "SCRIPT FLUSH"]
+    {
+        rig.commit(&[refused]);
+    }
+    for database in [-1, 16, 16_393] {
+        let transaction = rig.outbox.begin();
+        rig.outbox.send(transaction, database, "DEL q");
+        rig.outbox.end(transaction, true);
+    }
+    rig.commit(&[&format!("APPEND huge {}", "x".repeat(TRANSACTION_BYTES_MAX))]);
+    rig.commit(&["RPUSH q c"]);
+    assert_eq!(rig.queue().await, "a b c");
+    let refused = ["RPUSH", "SET", "", "NONSENSE", "LPUSH", "GET", "BLPOP", "SELECT", "ACL", "SCRIPT"];
+    let refused = refused.into_iter().chain(["DEL", "DEL", "DEL", "APPEND"]).map(|name| (name, "EXECABORT"));
+    rig.assert_failed(&Vec::from_iter(
+        [("EVALSHA", "NOSCRIPT"), ("INCR", "WRONGTYPE")].into_iter().chain(refused),
+    ));
+
+    sleep(10 * MOMENT).await;
+    assert_eq!(rig.symptoms(), [Name::OutboxFailures]);
+    rig.outbox.state().failed.clear();
+    sleep(10 * MOMENT).await;
+    assert_eq!(rig.symptoms(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn commands_have_the_permissions_of_their_user_and_wait_while_there_is_none() {
+    let rig =
+        Rig::with(MemoryEngine::new(), Config { outbox_user: "jobs".into(), ..Config::new(Vec::new()) });
+    rig.commit(&["RPUSH q a"]);
+    rig.commit(&["RPUSH q never", "SET other 1"]);
+    rig.commit(&["EVAL return(redis.call('SET','other',1)) 0"]);
+    sleep(2 * UNCLEAR_TIMEOUT).await;
+    assert_eq!(rig.symptoms(), [Name::OutboxBehind]);
+    assert_eq!(rig.ask("ACL SETUSER jobs on ~q +@all").await, "OK");
+    assert_eq!([rig.queue().await, rig.ask("EXISTS other").await], ["a", "0"]);
+    rig.assert_failed(&[("RPUSH", "NOPERM"), ("SET", "NOPERM"), ("EVAL", "ACL failure")]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transaction_that_never_gets_its_memory_is_given_up_in_the_end() {
+    let (rig, start) = (Rig::new(), Instant::now());
+    rig.commit(&["RPUSH q never", "EVAL return({err='OOM\\032always'}) 0"]);
+    rig.commit(&["RPUSH q a"]);
+    assert_eq!(rig.queue().await, "a");
+    assert!(start.elapsed() >= UNCLEAR_TIMEOUT);
+    rig.assert_failed(&[("RPUSH", "OOM always"), ("EVAL", "OOM always")]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn damaged_receipts_put_the_waiting_transactions_in_doubt_and_later_ones_run() {
+    let rig = Rig::new();
+    let garbage =
+        Content::Value { data_type: tercet_common::DataType::List, data: "\x7f".into(), expires_at: None };
+    rig.engine.put_late(receipts_of_queue(), garbage);
+    rig.commit(&["RPUSH q doubtful"]);
+    rig.commit(&["RPUSH q doubtful"]);
+    rig.drained().await;
+    rig.commit(&["RPUSH q a"]);
+    assert_eq!(rig.queue().await, "a");
+    rig.assert_failed(&[("RPUSH", "UNCERTAIN"); 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_damaged_key_fails_only_its_own_transaction() {
+    let rig = Rig::new();
+    rig.engine.damage(Key::new(Database::ZERO, "broken").unwrap());
+    for command in ["RPUSH q a", "RPUSH broken b", "RPUSH q c"] {
+        rig.commit(&[command]);
+    }
+    assert_eq!(rig.queue().await, "a c");
+    rig.assert_failed(&[("RPUSH", "EXECABORT")]);
+}
