@@ -125,6 +125,10 @@ pub(crate) struct Args {
     /// followers [default: half of the peak]; jobs and sessions per second in cost [default: 1000 a minute]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) rate: Option<u32>,
+    /// How long the transaction of the row outbox-open stays open before the measurement. Meanwhile 200 jobs a
+    /// second pass, or as many as --rate says
+    #[arg(long, value_name = "SECONDS", default_value_t = 600, value_parser = clap::value_parser!(u32).range(1..=86_400))]
+    pub(crate) open_seconds: u32,
     /// The workers in the row soak. With more than three, a killed worker's keys are copied to the others
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(3..))]
     pub(crate) workers: u16,

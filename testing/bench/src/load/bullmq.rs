@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::Command;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{INTERVAL, Sections};
@@ -38,10 +39,22 @@ pub(crate) async fn record(url: &str, adding: Adding, lasting: Duration) -> anyh
         Adding::PerSecond(rate) => (1, rate),
     };
     node.env("BATCH", batch.to_string()).env("RATE", rate.to_string());
+    follow(node, Duration::ZERO, lasting).await
+}
+
+/// Starts a script that reports jobs as `bullmq.mjs` does, and records them for the time `lasting`. The script may
+/// take `warm_up` longer to say that it is ready.
+pub(super) async fn follow(
+    mut node: Command,
+    warm_up: Duration,
+    lasting: Duration,
+) -> anyhow::Result<Series> {
     let mut node = node.current_dir(LIBRARIES).stdout(Stdio::piped()).spawn().context("starting Node.js")?;
     let mut lines = BufReader::new(node.stdout.take().context("Node.js has no output")?).lines();
-    let first = timeout(START_DEADLINE, lines.next_line()).await.context("BullMQ did not connect")??;
-    ensure!(first.as_deref() == Some("ready"), "BullMQ did not start");
+    let first = timeout(START_DEADLINE + warm_up, lines.next_line()).await;
+    let first =
+        first.context("the queue did not connect")??.unwrap_or_else(|| "Node.js has ended".to_owned());
+    ensure!(first == "ready", "the queue did not start: {first}");
 
     let (begun, mut planned, mut has_ended) = (Instant::now(), Duration::ZERO, false);
     let (mut sections, mut intervals) = (Sections::default(), Vec::new());

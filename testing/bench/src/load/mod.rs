@@ -8,6 +8,7 @@ pub(crate) mod bullmq;
 mod client;
 pub(crate) mod documents;
 pub(crate) mod open;
+pub(crate) mod outbox;
 pub(crate) mod steady;
 pub(crate) mod template;
 pub(crate) mod traffic;

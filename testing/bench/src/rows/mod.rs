@@ -9,6 +9,7 @@ mod lasting;
 mod listings;
 mod many_keys;
 mod neighbour;
+mod outbox;
 mod scaling;
 mod search;
 mod soak;
@@ -23,6 +24,7 @@ use tercet_harness::progress::Progress;
 
 use self::lasting::Lasting;
 pub(crate) use self::lasting::means;
+use self::outbox::Outbox;
 use self::search::Search;
 use self::standby::{Failover, Standby};
 use crate::cli::Args;
@@ -62,6 +64,8 @@ pub(crate) enum Does {
     Neighbour,
     /// The write-ahead log, the transaction ids and the traffic that `tercet serve` costs its PostgreSQL.
     Cost,
+    /// Jobs that are enqueued in SQL transactions.
+    Outbox(Outbox),
     /// Indexes and their queries.
     Search(Search),
     /// Two frontends.
@@ -103,6 +107,10 @@ pub(crate) const ROWS: &[Row] = &[
     Row { name: "standby", says: "SET, GET and pipelined MULTI through a standby", does: Does::Standby(Standby::Rate(AtLeast(0.8))) },
     Row { name: "failover-kill", says: "the pause when the active frontend is killed", does: Does::Standby(Standby::Pause(Failover::Kill, 2_000.0)) },
     Row { name: "failover-silence", says: "the pause when the active frontend falls silent", does: Does::Standby(Standby::Pause(Failover::Silence, 2_000.0)) },
+    Row { name: "outbox-call", says: "transactions that call tercet_outbox.send, to those with an INSERT", does: Does::Outbox(Outbox::Call) },
+    Row { name: "outbox-relay", says: "from the commit to a consumer; workloads latency and rate", does: Does::Outbox(Outbox::Relay) },
+    Row { name: "outbox-open", says: "the same, and again beside a transaction that stays open", does: Does::Outbox(Outbox::Open) },
+    Row { name: "outbox-jobs", says: "whole jobs; workloads none, pg-boss, graphile-worker, bullmq and stream", does: Does::Outbox(Outbox::Jobs) },
     search("search-exact", "exact KNN on embeddings, to faiss", Search::Exact(AtLeast(1.0))),
     search("search-hnsw", "HNSW on embeddings, to hnswlib; recall with filters and after changes", Search::Hnsw(AtLeast(0.8))),
     search("search-queries", "10 documents by tag, range or words, 50 clients", Search::Queries { to_mget: AtLeast(0.5), to_postgres: AtLeast(1.0) }),
@@ -163,6 +171,7 @@ impl Row {
             Does::Soak => (15, 1),
             Does::Cost => (12, settings.rounds),
             Does::Neighbour => (5, (1 + neighbour::RATES.len()) * settings.rounds),
+            Does::Outbox(row) => (1, row.measurements() * settings.rounds),
             Does::Search(row) => (1, row.measurements() * settings.rounds),
         };
         let times = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
@@ -368,6 +377,7 @@ impl Bench<'_> {
             Does::Neighbour => Box::pin(self.neighbour(&mut report)).await,
             Does::Cost => Box::pin(self.cost(&mut report)).await,
             Does::Standby(row) => self.standby(*row, &mut report).await,
+            Does::Outbox(row) => Box::pin(self.outbox(*row, &mut report)).await,
             Does::Search(row) => Box::pin(self.search(*row, &mut report)).await,
         };
         if let Err(error) = outcome {

@@ -58,8 +58,8 @@ impl Host {
         let url = direct.replace(&postgres.at.to_string(), &listener.local_addr()?.to_string());
         let (client, sent_bytes) = (postgres.connect().await?, Arc::<AtomicU64>::default());
         let proxy = JoinSet::from_iter([accept(listener, postgres.at, sent_bytes.clone())]);
-        let serve = Single::serve_at(place, &url, Some(postgres)).await?;
-        let standby = if has_standby { Some(Single::serve_at(place, &url, None).await?) } else { None };
+        let serve = Single::serve_at(place, &url, &[], Some(postgres)).await?;
+        let standby = if has_standby { Some(Single::serve_at(place, &url, &[], None).await?) } else { None };
         Ok(Self { _standby: standby, serve, client, sent_bytes, _proxy: proxy })
     }
 

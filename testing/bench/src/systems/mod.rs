@@ -14,6 +14,7 @@ pub(crate) mod metrics;
 mod pgbench;
 pub(crate) mod postgres;
 pub(crate) mod redis;
+pub(crate) mod shop;
 pub(crate) mod single;
 pub(crate) mod tercet;
 pub(crate) mod usage;

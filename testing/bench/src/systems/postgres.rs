@@ -186,12 +186,23 @@ impl Postgres {
 
     /// Runs pgbench with these further arguments, and returns its transactions per second.
     async fn rate(&self, args: &[String], clients: usize, lasting: Duration) -> anyhow::Result<f64> {
+        self.rate_in("postgres", args, clients, lasting).await
+    }
+
+    /// Like [`Self::rate`], in the database that has this name or URL.
+    pub(super) async fn rate_in(
+        &self,
+        database: &str,
+        args: &[String],
+        clients: usize,
+        lasting: Duration,
+    ) -> anyhow::Result<f64> {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let seconds = lasting.as_secs_f64().ceil().max(1.0) as u64;
         let mut pgbench = self.pgbench();
         pgbench.args(["--no-vacuum", "--protocol=prepared", &format!("--time={seconds}")]);
         pgbench.arg(format!("--client={clients}")).arg(format!("--jobs={}", cores.min(clients)));
-        pgbench::per_second(&finish(pgbench.args(args).arg("postgres"), lasting + PGBENCH_DEADLINE).await?)
+        pgbench::per_second(&finish(pgbench.args(args).arg(database), lasting + PGBENCH_DEADLINE).await?)
     }
 
     fn pgbench(&self) -> Command {

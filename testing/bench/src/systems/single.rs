@@ -45,19 +45,24 @@ impl Single {
     }
 
     pub(crate) async fn serve(place: &Installation) -> anyhow::Result<Self> {
+        Self::serve_with(place, &[]).await
+    }
+
+    pub(crate) async fn serve_with(place: &Installation, flags: &[&str]) -> anyhow::Result<Self> {
         let postgres = Postgres::ordinary(place).await?;
         let url = postgres.create_database().await?;
-        Self::serve_at(place, &url, Some(postgres)).await
+        Self::serve_at(place, &url, flags, Some(postgres)).await
     }
 
     /// Starts `tercet serve` on the database at `url`. It takes over `postgres`, which ends with it.
     pub(super) async fn serve_at(
         place: &Installation,
         url: &str,
+        flags: &[&str],
         postgres: Option<Postgres>,
     ) -> anyhow::Result<Self> {
         let (mut serve, at) = (command(place.tercet.path()), free_port()?);
-        serve.args(["serve", "--rest=127.0.0.1:0", &format!("--resp={at}")]);
+        serve.args(["serve", "--rest=127.0.0.1:0", &format!("--resp={at}")]).args(flags);
         serve.env("DATABASE_URL", url);
         serve.args(place.has_long_deadlines.then_some("--slow-timeout=30s"));
         Self::launch(serve, at, tempfile::tempdir_in(&place.dir)?, postgres).await
