@@ -13,9 +13,15 @@ use tercet_common::{Incarnation, Row};
 static PAGER: LazyLock<Arc<Pager>> =
     LazyLock::new(|| Pager::new(Incarnation(0), 0, Arc::new(MemorySource::default())));
 
-/// The length of a value that lies in pieces or pages.
+/// A longer value has an [`outer_len`] wherever it lies, by which the index of the largest keys finds it.
+const SMALL_BYTES_MAX: usize = 16 * 1024;
+
+/// The length of a value that lies in pieces or pages, or is not small.
 pub(super) fn outer_len(Row { key, content, .. }: &Row) -> Option<u64> {
-    let Some(root) = content.root() else { return content.body().map(|body| body.len) };
+    let Some(root) = content.root() else {
+        let len = content.data_len();
+        return (content.body().is_some() || len > SMALL_BYTES_MAX).then_some(len as u64);
+    };
     Some(Open::from_root(&PAGER, key, content.data_type()?, root).ok()?.stored_len() as u64)
 }
 

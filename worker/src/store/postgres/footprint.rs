@@ -24,7 +24,7 @@ const FILES: &str = "SELECT pg_relation_size('tercet.entry'), pg_total_relation_
      + pg_total_relation_size('tercet.piece') + pg_total_relation_size('tercet.tail')";
 /// The tombstones and hidden keys in `$1` percent of the blocks: their number and their size.
 const UNCOUNTED: &str = "SELECT count(*), coalesce(sum(160 + octet_length(key) \
-       + coalesce(octet_length(value), 0) + coalesce(outer_len, 0)::float8), 0) \
+       + coalesce(octet_length(value), 0) + coalesce(nullif(outer_len, octet_length(value)), 0)::float8), 0) \
      FROM tercet.entry TABLESAMPLE SYSTEM ($1::real) REPEATABLE (0) WHERE kind = 0 OR database >= 16384";
 
 /// The bytes of pages and pieces beyond the length that their keys count with. Most of them wait for their deletion.
