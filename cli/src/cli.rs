@@ -124,6 +124,7 @@ Examples:
     Doctor(doctor::DoctorArgs),
     Jobs(crate::jobs::JobsArgs),
     Scrub(scrub::ScrubArgs),
+    Space(crate::space::SpaceArgs),
     Top(top::TopArgs),
     Backup(tercet_transfer::backup::BackupArgs),
     Restore(tercet_transfer::restore::RestoreArgs),

@@ -46,11 +46,22 @@ pub(crate) struct Frontend {
     user: Option<String>,
     password: Option<String>,
     tls: Option<Tls>,
+    timeout: Duration,
 }
 
 impl Frontend {
     pub(crate) fn at(rest: std::net::SocketAddr, password: Option<String>, tls: Option<Tls>) -> Self {
-        Self { base: http::base_url(&rest.to_string(), tls.is_some()), user: None, password, tls }
+        Self {
+            base: http::base_url(&rest.to_string(), tls.is_some()),
+            user: None,
+            password,
+            tls,
+            timeout: TIMEOUT,
+        }
+    }
+
+    pub(crate) fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
     }
 
     /// Finds the frontend that the options select. Without `--rest`, that is the local cluster's if one is running,
@@ -82,14 +93,14 @@ impl Frontend {
             (None, None) => http::base_url("127.0.0.1:8080", tls.is_some()),
         };
         let password = at.password.read()?.or_else(|| local?.password());
-        Ok(Self { base, user: at.user.clone(), password, tls })
+        Ok(Self { base, user: at.user.clone(), password, tls, timeout: TIMEOUT })
     }
 
     /// Sends a request without a body to `path`, and returns the HTTP status and body, whatever the status is. Fails
     /// only if no response arrived.
     pub(crate) async fn send(&self, method: reqwest::Method, path: &str) -> anyhow::Result<(u16, Vec<u8>)> {
         let url = format!("{}{path}", self.base);
-        let request = http::Client::with_tls(&url, self.tls.clone())?.request(method, &url, TIMEOUT)?;
+        let request = http::Client::with_tls(&url, self.tls.clone())?.request(method, &url, self.timeout)?;
         let answer = match (self.user.as_deref(), self.password.as_deref()) {
             (None, password) | (Some(""), password @ None) => http::exchange(request, password).await,
             (Some(user), password) => http::exchange(request.basic_auth(user, password), None).await,

@@ -10,6 +10,7 @@
 //! | `tercet status` | workers, ring, epoch and health of any cluster |
 //! | `tercet failover` | makes a standby the active frontend |
 //! | `tercet jobs` | lists the background work, and pauses a job |
+//! | `tercet space` | shows what takes the space |
 //! | `tercet scrub` | checks every copy, and repairs the damaged ones |
 //! | `tercet shards N` | changes the number of shards |
 //! | `tercet frontend`, `tercet worker` | the two roles, for real deployments |
@@ -77,6 +78,7 @@ mod serve;
 mod settings;
 mod shards;
 mod signals;
+mod space;
 mod status;
 mod tips;
 mod top;
@@ -128,6 +130,7 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         Command::Shards(args) => shards::run(&args).map(done),
         Command::Drain(args) => drain::run(&args).map(done),
         Command::Jobs(args) => jobs::run(&args).map(done),
+        Command::Space(args) => space::run(&args).map(done),
         Command::Scrub(args) => scrub::run(&args),
         Command::Doctor(args) => doctor::run(args),
         Command::Top(args) => top::run(&args).map(done),

@@ -13,8 +13,8 @@ use crate::jobs::Action;
 use crate::settings::client::Client;
 
 /// The commands that reach a frontend either through `--rest` or through a local cluster's `--data-dir`.
-const CLIENTS: [&str; 9] =
-    ["doctor", "drain", "failover", "jobs", "move-frontend", "scrub", "shards", "status", "top"];
+const CLIENTS: [&str; 10] =
+    ["doctor", "drain", "failover", "jobs", "move-frontend", "scrub", "shards", "space", "status", "top"];
 
 /// The innermost subcommand of a command line, with its options.
 struct Line<'a> {

@@ -7,6 +7,7 @@ use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
 use indicatif::{DecimalBytes, HumanCount};
 use tercet_cli::units::age;
 use tercet_coordinator::health::Severity;
+use tercet_coordinator::one_process::{self, Fact};
 use tercet_coordinator::overview::{DataSize, FailureCost, NOT_COUNTED, latency, without_load, worker_state};
 use tercet_coordinator::status::{ClusterStatus, Health, SizeLimitStatus};
 
@@ -57,13 +58,68 @@ async fn ask(args: &StatusArgs) -> anyhow::Result<(ClusterStatus, String)> {
 }
 
 pub(crate) fn render(status: &ClusterStatus) -> String {
-    let p = &status.partitions;
     let mut out = String::new();
+    let head = if status.one_database { process_lines(status) } else { cluster_lines(status) };
+    let archive = status.archive.as_ref().map(|archive| ("archive", archive.to_string()));
+    let source = status.replication.source.iter().map(|source| ("source", source.to_string()));
+    let followers = source.chain(status.replication.followers.iter().map(|it| ("follower", it.to_string())));
+    let followers =
+        followers.chain(status.replication.absent_sites.iter().map(|it| ("follower", it.to_string())));
+    let indexes = status.indexes.iter().map(|index| ("search", index.to_string()));
+    let conditions = status
+        .conditions()
+        .iter()
+        .flat_map(|it| [(it.severity.into_str(), it.to_string()), ("", format!("→ {}", it.remedy))]);
+    for (name, value) in head
+        .into_iter()
+        .chain(shards(status))
+        .chain(archive)
+        .chain(followers)
+        .chain(indexes)
+        .chain(conditions)
+    {
+        let _ = writeln!(out, "{name:<LABEL_WIDTH$}{}", wrapped(&value, LABEL_WIDTH));
+    }
+    if !status.one_database {
+        let _ = write!(out, "{}", workers(status));
+    }
+    out
+}
+
+/// The first lines for `tercet serve`, each with its label.
+fn process_lines(status: &ClusterStatus) -> Vec<(&'static str, String)> {
+    let fullness = |limit: &SizeLimitStatus| {
+        let Fact { short, detail, .. } = one_process::fullness(status, limit);
+        format!(
+            "{short}: {} of {} are used; {detail}",
+            DecimalBytes(limit.bytes),
+            DecimalBytes(limit.bytes_max)
+        )
+    };
+    vec![
+        ("health", summary(status).to_owned()),
+        (
+            "store",
+            format!("one copy of every key, in PostgreSQL; served for {}", age(status.uptime_seconds * 1000)),
+        ),
+        ("identity", identity(status)),
+        ("version", status.versions().to_string()),
+        ("keys", keys(status)),
+        ("limit", status.size_limit.as_ref().map_or_else(|| "not measured yet".to_owned(), fullness)),
+        ("standby", one_process::standby(status).to_string()),
+        ("database", one_process::database(status).to_string()),
+        ("vacuum", one_process::vacuum(status).to_string()),
+    ]
+}
+
+/// The first lines for a cluster, each with its label.
+fn cluster_lines(status: &ClusterStatus) -> Vec<(&'static str, String)> {
+    let p = &status.partitions;
     // A frontend without a ring reports zeros for all that depends on it.
     let of_ring = |text: String| if status.epoch > 0 { text } else { "not known yet".to_owned() };
-    let head = [
+    let mut lines = vec![
         ("cluster", status.cluster_id.clone()),
-        ("identity", status.identity.clone().unwrap_or_else(|| "none yet".to_owned())),
+        ("identity", identity(status)),
         ("health", summary(status).to_owned()),
         ("version", status.versions().to_string()),
         ("keys", keys(status)),
@@ -85,29 +141,12 @@ pub(crate) fn render(status: &ClusterStatus) -> String {
         ("frontend", frontend(status)),
         ("standbys", standbys(status)),
     ];
-    let archive = status.archive.as_ref().map(|archive| ("archive", archive.to_string()));
-    let source = status.replication.source.iter().map(|source| ("source", source.to_string()));
-    let followers = source.chain(status.replication.followers.iter().map(|it| ("follower", it.to_string())));
-    let followers =
-        followers.chain(status.replication.absent_sites.iter().map(|it| ("follower", it.to_string())));
-    let indexes = status.indexes.iter().map(|index| ("search", index.to_string()));
-    let conditions = status
-        .conditions()
-        .iter()
-        .flat_map(|it| [(it.severity.into_str(), it.to_string()), ("", format!("→ {}", it.remedy))]);
-    for (name, value) in head
-        .into_iter()
-        .chain(status.size_limit.as_ref().map(|limit| ("limit", size_limit(limit))))
-        .chain(shards(status))
-        .chain(archive)
-        .chain(followers)
-        .chain(indexes)
-        .chain(conditions)
-    {
-        let _ = writeln!(out, "{name:<LABEL_WIDTH$}{}", wrapped(&value, LABEL_WIDTH));
-    }
-    let _ = write!(out, "{}", workers(status));
-    out
+    lines.extend(status.size_limit.as_ref().map(|limit| ("limit", size_limit(limit))));
+    lines
+}
+
+fn identity(status: &ClusterStatus) -> String {
+    status.identity.clone().unwrap_or_else(|| "none yet".to_owned())
 }
 
 /// Breaks a text that starts in column `indent` into lines that fit [`WIDTH`], and indents the later ones.
@@ -204,9 +243,6 @@ fn shards(status: &ClusterStatus) -> impl Iterator<Item = (&'static str, String)
 }
 
 fn standbys(status: &ClusterStatus) -> String {
-    if status.one_database {
-        return "any other `tercet serve` on this database".to_owned();
-    }
     let standbys = status.frontends.iter().filter(|frontend| !frontend.active).map(|standby| {
         format!("{} at {}{}", standby.name, standby.address, if standby.ready { "" } else { " (not ready)" })
     });

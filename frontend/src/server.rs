@@ -10,6 +10,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use metrics_exporter_prometheus::PrometheusHandle;
 use tercet_config::{Config, LeftOut};
+use tercet_coordinator::status::StandbyStatus;
 use tercet_membership::Embedded;
 use tercet_os::fail_stop::{self, vital};
 use tercet_os::net::TcpListener;
@@ -85,6 +86,11 @@ impl Incumbent {
     /// Lets `/readyz` answer, which waits for this call while the frontend is active.
     pub fn announce(&self) {
         self.0.is_unannounced.send_replace(false);
+    }
+
+    /// Tells the status and the metrics which processes stand by.
+    pub fn set_standbys(&self, standbys: Vec<StandbyStatus>) {
+        self.0.set_standbys(standbys);
     }
 
     /// Returns the users in force, unless they have yet to be loaded.

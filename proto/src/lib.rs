@@ -14,6 +14,7 @@ pub mod life;
 pub mod limit;
 pub mod listing;
 pub mod peer;
+mod sample;
 pub mod scan;
 mod shards;
 pub mod symptom;

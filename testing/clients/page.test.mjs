@@ -1,9 +1,12 @@
 // The status page and /docs in headless Chromium, which is taken from CHROMIUM or from PATH.
 // Kills and restarts parts of the cluster in CLUSTER_DIR. With SCREENSHOTS=DIR, saves pictures there.
 import assert from "node:assert/strict";
-import { execFileSync, execSync } from "node:child_process";
+import { execFileSync, execSync, spawn } from "node:child_process";
 import { once } from "node:events";
+import { chmodSync, mkdtempSync, rmSync } from "node:fs";
 import { createServer } from "node:http";
+import { tmpdir } from "node:os";
+import { createInterface } from "node:readline";
 import { after, before, test } from "node:test";
 
 import { chromium } from "playwright-core";
@@ -27,17 +30,17 @@ before(async () => {
 after(() => browser.close());
 
 // Fails the test if the page throws, breaks its security policy, or loads from elsewhere.
-/** @type {(t: import("node:test").TestContext, path: string, options?: object) => Promise<Page>} */
-async function open(t, path, options) {
+/** @type {(t: import("node:test").TestContext, path: string, options?: object, server?: string) => Promise<Page>} */
+async function open(t, path, options, server = REST_URL) {
   const page = await browser.newPage(options);
   /** @type {unknown[]} */
   const faults = [];
   page.setDefaultTimeout(90_000);
   page.on("pageerror", (error) => faults.push(error));
   page.on("console", (line) => /Content Security Policy/.test(line.text()) && faults.push(line.text()));
-  page.on("request", (request) => request.url().startsWith(REST_URL) || faults.push(request.url()));
+  page.on("request", (request) => request.url().startsWith(server) || faults.push(request.url()));
   t.after(() => page.close().then(() => assert.deepEqual(faults, [])));
-  await page.goto(REST_URL + path);
+  await page.goto(server + path);
   return page;
 }
 
@@ -62,12 +65,12 @@ async function call(...words) {
   return result;
 }
 
-/** Clicks a button, and returns the rows that a pane then shows. @type {(page: Page, name: string, pane: string) => Promise<string[]>} */
+/** Clicks a button, and returns the rows that a pane then shows, without the keys' sizes. @type {(page: Page, name: string, pane: string) => Promise<string[]>} */
 async function click(page, name, pane) {
   await page.locator("#browser button").getByText(name, { exact: true }).click();
   await page.locator(`${pane} [aria-busy=false]`).waitFor();
   const rows = page.locator(`${pane} :is(tbody tr, pre, .error)`);
-  return rows.evaluateAll((all) => all.map((row) => [...row.childNodes].map((cell) => cell.textContent).join("|")));
+  return rows.evaluateAll((all) => all.map((row) => [...row.childNodes].slice(0, 3).map((cell) => cell.textContent).join("|")));
 }
 
 /** @type {(page: Page, pattern: string) => Promise<string[]>} */
@@ -213,6 +216,152 @@ test("an open value follows its copies", async (t) => {
   await shows(page, "#keys tr", "deleted");
 });
 
+test("the listed rows follow renewals, deletions and flushes", async (t) => {
+  const page = await open(t, "/?db=4");
+  for (const line of ["SET lock:a x EX 1000", "SET lock:b x", "SET lock:c x"]) await run(page, line);
+  await search(page, "lock:*");
+  await shows(page, "#keys tr", /^lock:astring1\d min167 B$/);
+  await run(page, "EXPIRE lock:a 36000");
+  await shows(page, "#keys tr", /^lock:astring(9|10) h/);
+  await run(page, "DEL lock:b");
+  await shows(page, "#keys tr", "lock:bstringdeleted");
+  await shows(page, "#keys", "1 of the keys shown here no longer exists.");
+  page.once("dialog", (question) => question.accept());
+  await run(page, "FLUSHDB");
+  await shows(page, "#keys", "3 of the keys shown here no longer exist.");
+  assert.deepEqual(await click(page, "Search again", "#keys"), []);
+});
+
+test("a key that is renewed after it was listed never shows as expired", async (t) => {
+  await call("SET", "renewed:a", "x", "EX", 3600);
+  const page = await open(t, "/");
+  // This is the listing from before the renewal, with an expiry that has passed by now.
+  const keys = [{ key: "renewed:a", type: "string", expires_at_ms: 1 }];
+  await page.route("**/v1/kv?*", (route) => route.fulfill({ json: { keys, cursor: null } }));
+  assert.doesNotMatch((await search(page, "renewed:*")).join(), /expired/);
+  await shows(page, "#keys tr", /^renewed:astring\d\d min/);
+  await call("PEXPIRE", "renewed:a", 1);
+  await shows(page, "#keys tr", /expired|deleted/);
+});
+
+test("a list that cannot be updated says so until it can", async (t) => {
+  await call("SET", "stuck:a", "x");
+  const page = await open(t, "/");
+  await page.route("**/v1/outlines?*", (route) => route.fulfill({ status: 503, json: { detail: "there is no quorum" } }));
+  await search(page, "stuck:*");
+  await shows(page, "#keys", "These rows are out of date: there is no quorum");
+  await page.unrouteAll();
+  await page.locator("#keys .gone").waitFor({ state: "hidden" });
+});
+
+test("an expired field leaves a large hash", async (t) => {
+  await call("DEL", "fading");
+  await call("HSET", "fading", ...Array.from({ length: 3000 }, (_, at) => [`field ${at}`, "value"]).flat());
+  const page = await open(t, "/?key=fading");
+  await shows(page, "#value", "3,000 fields");
+  const field = await page.locator("#value td").first().innerText();
+  // The field outlasts several updates, so that its end comes without a new version of the key.
+  await call("HPEXPIRE", "fading", 6000, "FIELDS", 1, field);
+  await shows(page, "#value", "2,999 fields");
+  assert.equal(await page.locator("#value").getByText(field, { exact: true }).count(), 0);
+});
+
+test("a search for one name and its value give one answer", async (t) => {
+  await call("DEL", "awaited");
+  const page = await open(t, "/");
+  await search(page, "awaited");
+  await shows(page, "#keys", "Found 0 keys");
+  await call("SET", "awaited", "arrived");
+  await shows(page, "#value", "arrived");
+  assert.match(await page.locator("#keys").innerText(), /Found 1 key\./);
+  await call("DEL", "awaited");
+  await shows(page, "#keys", "Found 0 keys");
+  await shows(page, "#value", "This key has expired or was deleted.");
+});
+
+test("the page has one choice of database", async (t) => {
+  await fetch(`${REST_URL}/v1/kv/chosen?db=3`, { method: "PUT", body: "three" });
+  await call("SET", "chosen", "zero");
+  const page = await open(t, "/");
+  await page.getByLabel("Database").fill("3");
+  assert.equal(await run(page, "GET chosen"), '"three"');
+  await page.getByText("What takes the space?").click();
+  await shows(page, "#space", /in database 3.*171 B in 1 key\./);
+  await search(page, "chosen");
+  await shows(page, "#value", "three");
+  await run(page, "SELECT 0");
+  await shows(page, "#value", "zero");
+  for (const part of ["#space h2", "#console h2"]) await shows(page, part, "in database 0");
+  await page.getByLabel("Database").fill("99");
+  assert.equal(await run(page, "GET chosen"), '"zero"');
+  assert.equal(await page.getByLabel("Database").inputValue(), "0");
+});
+
+test("a collection is paged both ways", async (t) => {
+  const items = Array.from({ length: 120 }, (_, at) => `item ${at}`.padEnd(200, "."));
+  await call("DEL", "{both}list", "{both}hash");
+  await call("RPUSH", "{both}list", ...items);
+  await call("HSET", "{both}hash", ...items.flatMap((item) => [item, ""]));
+  const page = await open(t, "/");
+  await search(page, "{both}*");
+  for (const key of ["{both}list", "{both}hash"]) {
+    const pages = [await click(page, key, "#value"), await click(page, "Next elements", "#value")];
+    await click(page, "Next elements", "#value");
+    for (const rows of pages.reverse()) assert.deepEqual(await click(page, "Previous elements", "#value"), rows);
+    await shows(page, "#value", "Showing 1 to");
+    assert.equal(await page.getByText("Previous elements").count(), 0);
+  }
+});
+
+test("types and sizes are in plain words", async (t) => {
+  await call("DEL", "{plain}bloom", "{plain}json");
+  await call("BF.ADD", "{plain}bloom", "a");
+  await call("JSON.SET", "{plain}json", "$", "[]");
+  await call("SET", "{plain}string", "x");
+  const page = await open(t, "/");
+  await search(page, "{plain}*");
+  for (const type of ["bloom", "json", "string"]) {
+    await click(page, `{plain}${type}`, "#value");
+    await shows(page, "#copies", `Type${type}, stored in`);
+    for (const part of ["#browser", "#copies"]) assert.doesNotMatch(await page.locator(part).innerText(), /MBbloom|ReJSON|\b1 bytes/);
+  }
+});
+
+test("the bars of the space lead down to a key", async (t) => {
+  const page = await open(t, "/?db=5");
+  for (const line of ["MSET shop:cart:1 a shop:cart:2 b <i>:1 c", "SETRANGE shop:photo:1 99999 x"]) await run(page, line);
+  const rows = async (/** @type {string} */ part) => {
+    await page.locator("#space [aria-busy=false]").waitFor();
+    return page.locator(`#space ${part} tbody tr`).allTextContents();
+  };
+  await page.getByRole("link", { name: "Space" }).click();
+  assert.deepEqual(await rows(".prefixes"), ["shop:100.5 kB3", "<i>:166 B1"]);
+  await shows(page, "#space", "All keys were counted");
+  await page.getByRole("button", { name: "shop:", exact: true }).click();
+  const inShop = ["shop:photo:100.2 kB1", "shop:cart:344 B2"];
+  assert.deepEqual(await rows(".prefixes"), inShop);
+  const bars = page.locator("#space .prefixes meter");
+  assert.deepEqual(await bars.evaluateAll((all) => all.map((bar) => bar.getAttribute("title"))), ["100 %", "0 %"]);
+  await page.reload();
+  assert.deepEqual(await rows(".prefixes"), inShop);
+  assert.equal((await rows(".largest"))[0], "shop:photo:1100.2 kBstring");
+  await page.getByRole("button", { name: "shop:photo:1" }).click();
+  await shows(page, "#keys tr", "shop:photo:1string–100.2 kB");
+  await checkLayout(page, "space");
+  await page.getByRole("button", { name: "All keys" }).click();
+  assert.equal((await rows(".prefixes")).length, 2);
+});
+
+test("an estimate of the space says so", async (t) => {
+  const page = await open(t, "/", PHONE);
+  const [prefixes, largest] = [[{ prefix: "a:", keys: 6400, bytes: 3e9 }], [{ key: "a:1", truncated: false, type: "list", bytes: 1e9 }]];
+  const json = { exact: false, sampled_keys: 150, keys: 9600, bytes: 4e9, prefixes, largest };
+  await page.route("**/admin/space?*", (route) => route.fulfill({ json }));
+  await page.getByText("What takes the space?").click();
+  await shows(page, "#space", /About 4\.0 GB in 9,600 keys\. These are estimates from a sample of 150 keys.*Other keys≈ 1\.0 GB≈ 3,200/);
+  await checkLayout(page, "space-phone");
+});
+
 test("a value of any type leaves the page when it expires", async (t) => {
   const page = await open(t, "/");
   for (const [command, ...rest] of [["SET"], ["RPUSH"], ["XADD", "1-1", "f"], ["JSON.SET", "$"]]) {
@@ -244,7 +393,7 @@ test("the list and the copies give one time to live", async (t) => {
     await call("SET", `timed:${seconds}`, "v", "EX", seconds);
     await search(page, `timed:${seconds}`);
     await shows(page, "#copies", "Expires");
-    const cells = page.locator("#keys td:last-child, #copies dt:text('Expires') + dd");
+    const cells = page.locator("#keys td:nth-child(3), #copies dt:text('Expires') + dd");
     const [inList, ...onCards] = await cells.allTextContents();
     assert.match(inList, figure);
     assert.deepEqual(new Set(onCards), new Set([`in ${inList}`]));
@@ -427,8 +576,9 @@ test("the tools have the permissions of the user who logged in", async (t) => {
   await page.goto(REST_URL.replace("//", "//visitor:pw@"));
   assert.equal(await run(page, "SET own:1 kept"), "OK");
   assert.match(await run(page, "DEL own:1"), /NOPERM/);
-  await page.locator("#console").getByLabel("Database").fill("1");
+  await page.getByLabel("Database").fill("1");
   assert.match(await run(page, "SET own:1 misplaced"), /NOPERM/);
+  await page.getByLabel("Database").fill("0");
   await search(page, "own:*");
   assert.deepEqual(await click(page, "own:1", "#value"), ["kept"]);
   assert.deepEqual(await search(page, KEY), []);
@@ -489,6 +639,52 @@ test("a stored page runs no script", async (t) => {
 });
 
 const KILLS = { skip: !CLUSTER_DIR && "CLUSTER_DIR is not set" };
+
+/** Starts `tercet serve` with a database of its own, for one test. @param {import("node:test").TestContext} t */
+async function oneProcess(t) {
+  const parent = mkdtempSync(`${tmpdir()}/tercet-page-`);
+  // Under root, PostgreSQL runs as another user.
+  chmodSync(parent, 0o711);
+  const options = ["--workers=1", "--resp=127.0.0.1:0", "--rest=127.0.0.1:0", "--data-dir", `${parent}/data`];
+  const child = spawn(TERCET, ["up", ...options], { stdio: ["ignore", "pipe", "ignore"] });
+  const exited = once(child, "exit");
+  t.after(async () => {
+    child.kill();
+    await exited;
+    rmSync(parent, { recursive: true });
+  });
+  for await (const line of createInterface({ input: child.stdout })) {
+    const rest = /^ready .*rest=(\S+)/.exec(line)?.[1];
+    const node = (/** @type {string[]} */ ...words) => execFileSync(TERCET, ["node", ...words, ...options.slice(-2)]);
+    if (rest) return { url: `http://${rest}`, node };
+  }
+  throw new Error("`tercet up` has ended before it was ready");
+}
+
+test("the page of one process says how full it is, and why it is down", KILLS, async (t) => {
+  const { url, node } = await oneProcess(t);
+  const page = await open(t, "/", {}, url);
+  for (const tile of [/How full0 %.* of 3\.\d GB; at 100 %, writes/, /StandbyNone/, /Database[\d.]+ [µm]?s/, /VacuumNot held back/]) {
+    await shows(page, "#tiles", tile);
+  }
+  await run(page, "SETRANGE photo 499999 x");
+  await search(page, "photo");
+  await shows(page, "#copies", "as it is stored");
+  assert.doesNotMatch(await page.locator("#summary, #tiles, #browser, #about").allInnerTexts().then(String), /worker|\bring\b|partition|cluster/i);
+  await run(page, "CONFIG SET maxmemory 2000000");
+  await shows(page, "#tiles", /How full25 %500\.\d kB of 2\.0 MB/);
+  await checkLayout(page, "one-process");
+
+  node("kill", "w1-db");
+  const cause = /cannot reach its PostgreSQL\. Check that the database runs/;
+  await shows(page, "#stale", cause);
+  const fresh = await open(t, "/?key=photo", {}, url);
+  await shows(fresh, "#refusal", cause);
+  await checkLayout(fresh, "one-process-down");
+  node("start", "w1-db");
+  await shows(fresh, "#value", "500,000 bytes");
+  await page.locator("#stale").waitFor({ state: "hidden" });
+});
 
 test("a change of health shows although the banner is selected", KILLS, async (t) => {
   const page = await open(t, "/");

@@ -40,6 +40,7 @@ use parking_lot::{Mutex, RwLock};
 use tercet_common::damage::Holes;
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::{PARTITIONS, PartitionId, RowId, WorkerId};
+use tercet_monitoring::sample::{SamplePage, SampleRequest};
 use tercet_proto::BATCH_BYTES_TARGET;
 use tercet_retry::backoff::{Backoff, BackoffPolicy};
 use tercet_ring::ring_register::RegisterState;
@@ -731,6 +732,12 @@ impl Engine {
             true => self.store.estimate_count(partitions, now).await,
             false => self.store.count(partitions, except, now).await,
         }
+    }
+
+    pub(crate) async fn sample(&self, request: SampleRequest) -> Result<SamplePage, StoreError> {
+        let _gate = self.pass()?;
+        self.store.check_lock().await?;
+        self.store.sample(request).await
     }
 }
 

@@ -252,6 +252,13 @@ impl ReplicaService for Service {
             .map_err(store_status)?;
         Ok(Response::new(counts_to_wire(counts)))
     }
+
+    async fn sample(&self, request: Request<v1::SampleRequest>) -> Result<Response<v1::SampleReply>, Status> {
+        self.check_caller(request.metadata())?;
+        let request = request.into_inner().try_into().map_err(invalid)?;
+        let _permit = self.scan_permit().await?;
+        Ok(Response::new(self.engine.sample(request).await.map_err(store_status)?.into()))
+    }
 }
 
 /// The half of a stream that sends answers. Dropped when the caller disconnects.

@@ -99,6 +99,8 @@ pub enum Waiting {
     Lock { holder: String, note: Option<String>, login: Login },
     /// The database cannot be used at present, for this reason.
     Database(String),
+    /// The database answers, but its tables or its settings must not be served, for this reason.
+    Unfit(String),
     /// The login at the database is refused, for this reason.
     Login(String),
 }
@@ -109,7 +111,9 @@ impl fmt::Display for Waiting {
             Self::Lock { holder, .. } => {
                 write!(f, "standing by, since another process serves this database{holder}")
             }
-            Self::Database(reason) | Self::Login(reason) => write!(f, "waiting for the database: {reason}"),
+            Self::Database(reason) | Self::Unfit(reason) | Self::Login(reason) => {
+                write!(f, "waiting for the database: {reason}")
+            }
         }
     }
 }
@@ -222,7 +226,7 @@ impl Sole {
             if last.as_ref().is_none_or(|last| last.to_string() != waiting.to_string()) {
                 match waiting {
                     Waiting::Lock { .. } => info!("{waiting}"),
-                    Waiting::Database(_) | Waiting::Login(_) => warn!("{waiting}"),
+                    Waiting::Database(_) | Waiting::Unfit(_) | Waiting::Login(_) => warn!("{waiting}"),
                 }
             }
             if last.as_ref() != Some(&waiting) {
@@ -240,6 +244,7 @@ impl Sole {
                 Err(Setback::Store(error)) if error.is_refused_login() => {
                     report(Waiting::Login(error.to_string()))
                 }
+                Err(Setback::Store(StoreError::Refused(reason))) => report(Waiting::Unfit(reason)),
                 Err(Setback::Store(error)) => report(Waiting::Database(error.to_string())),
             }
             sleep(RETRY_AFTER).await;

@@ -13,8 +13,9 @@ use tercet_users::SettingDates;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::beacon::Answer;
+use super::beacon::{Answer, Call};
 use super::note::{Environment, Note, Refusal};
+use super::outage::Outage;
 use super::predecessors::Predecessors;
 use super::unix_socket::SocketPlace;
 
@@ -27,10 +28,8 @@ pub(super) struct View {
     pub(super) holder: Option<Holder>,
     /// Whether the beacon's answer is overdue. Bytes that were sent to the holder may then be stuck on their way.
     pub(super) is_silent: bool,
-    /// Whether this process cannot use the database at present, and so could not take over.
-    pub(super) lacks_database: bool,
-    /// Whether that is because its login is refused.
-    pub(super) is_login_refused: bool,
+    /// Why this process cannot use the database at present, and so could not take over.
+    pub(super) outage: Option<Outage>,
 }
 
 /// The serving process.
@@ -64,6 +63,8 @@ impl Holder {
 
 /// Keeps a [`View`] current.
 pub(super) struct Follower<'a> {
+    /// The random number by which the holder tells this standby from others.
+    pub(super) id: u64,
     pub(super) config: &'a Config,
     pub(super) dates: &'a SettingDates,
     pub(super) predecessors: &'a mut Predecessors,
@@ -105,10 +106,12 @@ impl Follower<'_> {
                 // A standby that cannot reach the beacon takes over too.
                 self.predecessors.hear(note, UnixMillis::now());
                 let before = self.view.borrow().holder.clone();
+                let is_ready = self.view.borrow().outage.is_none();
+                let call = Call { id: self.id, is_ready, password: password.as_ref() };
                 let asked = async {
                     match &before {
-                        Some(holder) => note.ask(holder.host, password.as_ref()).await,
-                        None => note.find(password.as_ref()).await,
+                        Some(holder) => note.ask(holder.host, call).await,
+                        None => note.find(call).await,
                     }
                 };
                 match self.noting_silence(asked).await {

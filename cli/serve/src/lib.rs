@@ -9,15 +9,17 @@ mod earlier;
 mod forecast;
 mod holder;
 mod note;
+mod outage;
 mod pipe;
 mod predecessors;
+mod roll;
 mod standby;
 mod unix_socket;
 
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use metrics_exporter_prometheus::PrometheusHandle;
@@ -41,6 +43,7 @@ pub use self::forecast::{Forecast, Start};
 use self::holder::{Follower, View};
 pub use self::note::Refusal;
 use self::note::{Environment, HolderSettings, Note};
+use self::outage::Outage;
 use self::predecessors::Predecessors;
 use self::standby::Standby;
 use self::unix_socket::SocketPlace;
@@ -196,10 +199,7 @@ async fn stand_by(
     let locked = on(runtime, async move {
         let hear = |why: &Waiting| {
             // While this process cannot reach the database, the holder may still do so. So the last note stays.
-            of_database.send_modify(|view| {
-                view.lacks_database = !matches!(why, Waiting::Lock { .. });
-                view.is_login_refused = matches!(why, Waiting::Login(_));
-            });
+            of_database.send_modify(|view| view.outage = Outage::of(why));
             if let Waiting::Lock { note, login, .. } = why {
                 let note = note.as_deref().and_then(Note::parse);
                 tell.send_replace(note.map(|note| (note, Environment::new(&worker, login))));
@@ -213,7 +213,8 @@ async fn stand_by(
         pauses.when_settled(async { announce("standby", config) }).await;
     };
     let attended = async { tokio::join!(standby.attend(listeners), announced) };
-    let follower = Follower { config, dates, predecessors, socket_place, view: &view, pauses: &pauses };
+    let id = rand::random();
+    let follower = Follower { id, config, dates, predecessors, socket_place, view: &view, pauses: &pauses };
     let refusal = tokio::select! {
         locked = locked => return Ok(Some(locked??)),
         refusal = follower.follow(notes) => Some(refusal),
@@ -249,7 +250,7 @@ async fn advertise(
             }
         }
     };
-    let asked = incumbent.clone();
+    let (asked, roll) = (incumbent.clone(), beacon.roll.clone());
     let _shining = on(
         runtime,
         beacon.shine(move |read_at, is_its_hash| {
@@ -261,6 +262,7 @@ async fn advertise(
     incumbent.announce();
     loop {
         sleep(NOTE_INTERVAL).await;
+        incumbent.set_standbys(roll.lock().present(Instant::now()));
         publish().await;
     }
 }

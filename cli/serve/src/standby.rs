@@ -21,7 +21,7 @@ use tercet_resp::connection::GIVEN_UP;
 use tercet_resp::socket::{Socket, read_ahead_budget};
 use tercet_session::abandonment::{AcceptQueue, Pauses, StaleInput};
 use tercet_tls::{HANDSHAKE_RECORD, Tls};
-use tokio::io::{self, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{self, AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -29,6 +29,7 @@ use tokio_util::task::TaskTracker;
 
 use super::holder::View;
 use super::note::Note;
+use super::outage::{self, Outage};
 use super::pipe::Pipe;
 
 /// How long new Redis clients stay in the kernel's queue while no process serves. Those that are still there when this
@@ -43,10 +44,8 @@ const PULSE_INTERVAL: Duration = Duration::from_millis(200);
 const KEEPALIVE: Duration = Duration::from_mins(1);
 /// The most bytes of an HTTP request that are looked at. They hold the longest path that is answered here.
 const START_BYTES: usize = 16;
-/// The reasons for not being served. Clients get them before any login, so they name no host, role or database.
-const WAITING: &str = "Tercet is waiting for its database, or for the process that holds it";
-const LOGIN_REFUSED: &str =
-    "Tercet is waiting for its database, because the login there is refused; its log says why";
+/// The most bytes of a request for the page in which the wish for HTML is looked for.
+const HEAD_BYTES_MAX: u64 = 16 * 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Protocol {
@@ -168,22 +167,21 @@ impl Shared {
             Some((holder.target(protocol.listener(&holder.note), reached)?, holder.note.id))
         };
         let lacks_tls = self.must_keep_plain_out(&view) && start[0] != HANDSHAKE_RECORD;
-        let is_for_standby = is_about_process(&start) || view.lacks_database && is_get(&start, "/readyz");
+        let is_for_standby = is_about_process(&start) || view.outage.is_some() && is_get(&start, "/readyz");
         if let Some((target, id)) = target(protocol).filter(|_| !is_for_standby && !lacks_tls)
             && let Ok(Ok(holder)) = timeout(TIMEOUT, owner::connect_for(&client, target)).await
         {
             return self.forward(self.pipe(client, holder, protocol, stale)?, id).await;
         }
         // The holder's REST port may be closed to this machine, or to this client, while its Redis port is open.
-        let is_ready = !view.lacks_database
+        let is_ready = view.outage.is_none()
             && target(Protocol::Resp).is_some()
             && (lacks_tls || target(Protocol::Rest).is_none());
         // Like a frontend, a standby answers health checks that come without TLS.
         let tls = self.tls.clone().filter(|_| !start.starts_with(b"GET "));
         let answered = async {
             let Some(stream) = tercet_tls::handshake(client, remote, tls).await else { return Ok(()) };
-            answer(stream, protocol, is_ready, if view.is_login_refused { LOGIN_REFUSED } else { WAITING })
-                .await
+            answer(stream, protocol, is_ready, view.outage).await
         };
         timeout(TIMEOUT, answered).await?
     }
@@ -246,19 +244,52 @@ fn is_get(start: &[u8], path: &str) -> bool {
 }
 
 /// Gives a client that is not forwarded its one answer, and closes the connection.
-async fn answer<S>(mut stream: S, protocol: Protocol, is_ready: bool, reason: &str) -> io::Result<()>
+async fn answer<S>(
+    mut stream: S,
+    protocol: Protocol,
+    is_ready: bool,
+    outage: Option<Outage>,
+) -> io::Result<()>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let mut start = [0; START_BYTES];
+    let (mut start, reason) = ([0; START_BYTES], outage::line(outage));
     let text = match protocol {
         Protocol::Resp => format!("-LOADING {reason}\r\n"),
-        Protocol::Rest => stream.read_exact(&mut start).await.map(|_| response(&start, is_ready, reason))?,
+        Protocol::Rest => {
+            stream.read_exact(&mut start).await?;
+            match is_get(&start, "/") && accepts_html(AsyncReadExt::chain(&start[..], &mut stream)).await? {
+                true => page(outage),
+                false => response(&start, is_ready, reason),
+            }
+        }
     };
     stream.write_all(text.as_bytes()).await?;
     stream.shutdown().await?;
     // Closing with unread input would reset the connection, and the client might never see the answer.
     io::copy(&mut stream, &mut io::sink()).await.map(drop)
+}
+
+/// Reads a request's head, and returns whether a browser has sent it.
+async fn accepts_html(stream: impl AsyncRead + Unpin) -> io::Result<bool> {
+    let mut lines = BufReader::new(stream.take(HEAD_BYTES_MAX)).split(b'\n');
+    while let Some(line) = lines.next_segment().await?.filter(|line| !line.trim_ascii().is_empty()) {
+        let line = String::from_utf8_lossy(&line).to_ascii_lowercase();
+        if line.starts_with("accept:") && line.contains("text/html") {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns the response with the page that explains the outage, and gives way to the status page when that is over.
+fn page(outage: Option<Outage>) -> String {
+    let (headers, page) = tercet_rest::api::outage_page(outage::explanation(outage));
+    let headers = String::from_iter(headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")));
+    let length = page.len();
+    format!(
+        "HTTP/1.1 503 Service Unavailable\r\n{headers}content-length: {length}\r\nconnection: close\r\n\r\n{page}"
+    )
 }
 
 fn response(start: &[u8], is_ready: bool, reason: &str) -> String {
@@ -279,6 +310,7 @@ fn response(start: &[u8], is_ready: bool, reason: &str) -> String {
 mod tests {
     use super::*;
     use crate::holder::tests::holder_at;
+    use crate::outage::{LOGIN_REFUSED, WAITING};
 
     #[test]
     fn a_standby_without_a_holder_is_alive_and_serves_nothing() {
@@ -345,13 +377,32 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn clients_are_told_that_the_login_at_the_database_is_refused() {
         let rig = Rig::start().await;
-        rig.view.send_modify(|view| (view.lacks_database, view.is_login_refused) = (true, true));
+        rig.view.send_modify(|view| view.outage = Some(Outage::LoginRefused));
         let reply = read_to_end(send(rig.config.resp_listen, "").await).await;
         assert_eq!(reply, format!("-LOADING {LOGIN_REFUSED}\r\n"));
         tokio::time::resume();
         let reply =
             read_to_end(send(rig.config.rest_listen, "GET /admin/status HTTP/1.1\r\n\r\n").await).await;
         assert!(reply.starts_with("HTTP/1.1 503") && reply.contains(LOGIN_REFUSED), "{reply}");
+    }
+
+    #[tokio::test]
+    async fn only_a_browser_gets_the_page_that_explains_an_outage() {
+        let rig = Rig::start().await;
+        rig.view.send_modify(|view| view.outage = Some(Outage::Unreachable));
+        for (target, headers, expected) in [
+            ("/", "Host: a\r\nAccept: text/html,*/*\r\n", "cannot reach its PostgreSQL"),
+            ("/", "Accept: text/html\r\n", "cannot reach its PostgreSQL"),
+            ("/?", "accept: text/html\r\n", "cannot reach its PostgreSQL"),
+            ("/?key=a&db=3", "accept: text/html\r\n", "cannot reach its PostgreSQL"),
+            ("/", "Accept: */*\r\n", WAITING),
+            ("/", "", WAITING),
+            ("/v1/kv/a", "Accept: text/html\r\n", WAITING),
+        ] {
+            let request = format!("GET {target} HTTP/1.1\r\n{headers}\r\n");
+            let reply = read_to_end(send(rig.config.rest_listen, &request).await).await;
+            assert!(reply.starts_with("HTTP/1.1 503") && reply.contains(expected), "{request}");
+        }
     }
 
     #[tokio::test]

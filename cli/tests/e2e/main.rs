@@ -53,6 +53,7 @@ mod shards_archive;
 mod shards_resp;
 mod shards_rest;
 mod sites;
+mod space;
 mod starting;
 mod streams;
 mod support;

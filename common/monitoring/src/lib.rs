@@ -4,5 +4,6 @@ pub mod activity;
 pub mod jobs;
 pub mod limit;
 pub mod metrics;
+pub mod sample;
 pub mod status;
 pub mod symptom;

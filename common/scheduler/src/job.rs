@@ -41,6 +41,7 @@ jobs! {
     Backup = "backup", 1.0, 1.0, "Reads all keys for a backup, an export or a new follower.";
     SiteCopy = "site-copy", 1.0, 0.5, "Copies all keys to a second site.";
     IndexBuild = "index-build", 2.0, 1.0, "Reads the documents of a search index.";
+    SpaceSurvey = "space-survey", 2.0, 1.0, "Samples the keys, to tell what takes the space.";
     // Upkeep, which the cluster does by itself:
     Checkpoint = "checkpoint", 1.0, 0.5, "Moves changes from the transaction log to their keys.";
     Copy = "copy", 1.0, 0.5, "Copies partitions to their new workers.";

@@ -145,7 +145,9 @@ impl Driver {
         frontends.sort_by_cached_key(|it| {
             (!it.active, it.shards.first().map(|shard| shard.first_slot), it.name.clone())
         });
-        metrics::STANDBYS.gauge(&[]).set(frontends.iter().filter(|it| it.ready && !it.active).count() as f64);
+        let ready = frontends.iter().filter(|it| it.ready && !it.active).count()
+            + gateway.failover.standbys().iter().filter(|it| it.ready).count();
+        metrics::STANDBYS.gauge(&[]).set(ready as f64);
         gateway.failover.set_own_name(own.name);
         update_frontends(gateway, frontends);
     }

@@ -49,6 +49,7 @@ use tercet_admission::Budget;
 use tercet_common::Incarnation;
 use tercet_config::{Config, LeftOut};
 use tercet_coordinator::shards::Shards;
+use tercet_coordinator::status::StandbyStatus;
 use tercet_hub::ledger::Ledger;
 use tercet_outbox::Outbox;
 use tercet_proto::frontends::{Placement, Report};
@@ -192,6 +193,12 @@ impl Shared {
     /// Returns the users of this frontend's own gateways.
     pub(crate) fn users(&self) -> Option<Arc<Users>> {
         Some(self.own.borrow().as_ref()?.resp.users.clone())
+    }
+
+    pub(crate) fn set_standbys(&self, standbys: Vec<StandbyStatus>) {
+        if let Some(gateways) = &*self.own.borrow() {
+            gateways.resp.failover.set_standbys(standbys);
+        }
     }
 
     /// Waits until commands go to this frontend's own gateways.

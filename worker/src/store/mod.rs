@@ -54,6 +54,7 @@ use tercet_common::{
     PartitionId, Piece, Promise, Row, Term, UnixMillis, VectorClock,
 };
 pub use tercet_common::{KeyCount, KeyCounts};
+use tercet_monitoring::sample::{SamplePage, SampleRequest};
 use tercet_monitoring::symptom::Symptom;
 use tercet_scheduler::Scheduler;
 
@@ -643,6 +644,10 @@ pub trait Store: Send + Sync + 'static {
     /// approximate after recent writes.
     fn estimate_count(&self, partitions: Vec<PartitionId>, now: UnixMillis) -> StoreFuture<'_, KeyCounts> {
         self.count(partitions, BTreeSet::new(), now)
+    }
+    /// Returns one page of a [sample](tercet_monitoring::sample) of the keys. Only a store with a table can take one.
+    fn sample(&self, _request: SampleRequest) -> StoreFuture<'_, SamplePage> {
+        Box::pin(std::future::ready(Err(StoreError::Failed("this store takes no samples".to_owned()))))
     }
     /// Applies a repair of one partition as one durable transaction, beside the group commits of [`Store::commit`].
     /// Its journal row names the hashes of `rows` and `evict`.

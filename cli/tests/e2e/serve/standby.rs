@@ -243,3 +243,24 @@ async fn a_write_that_was_given_up_at_a_paused_standby_or_before_a_takeover_neve
     assert_not_run(waiting).await;
     assert_eq!(standby.ask("GET key").await, "new");
 }
+
+#[tokio::test]
+#[ignore = "slow: starts a server of its own"]
+async fn the_status_and_the_metrics_say_whether_a_standby_is_there() {
+    let server = TestPostgres::start(&[]);
+    let url = Database::create(&server).await.url;
+    let holder = start(&url, &[], "ready").await;
+    let shows = async |line: &str, standbys: u64| {
+        eventually(line, async || {
+            let (text, rest) = (holder.tercet(&["status"]).await.1, Rest::new(holder.rest));
+            assert!(!["partitions", "worker", "epoch"].iter().any(|word| text.contains(word)), "{text}");
+            (text.contains(line) && rest.counter("tercet_frontend_standbys").await == standbys).then_some(())
+        })
+        .await;
+    };
+    let standby = start(&url, &[], "standby").await;
+    shows("standby   1 is ready: on this machine", 1).await;
+    standby.stop().await;
+    shows("standby   none", 0).await;
+    holder.stop().await;
+}

@@ -24,6 +24,7 @@ use super::inspect::Inspect;
 use super::status::ClusterStatus;
 use super::transaction::{Intent, Locked, Need};
 use crate::scrub::ScrubState;
+use crate::space::{Survey, SurveyError};
 
 /// The outcome of a call of an engine, once the call has ended. The future does not borrow the engine.
 pub type OpFuture<T> = BoxFuture<'static, Result<T, OpError>>;
@@ -125,6 +126,15 @@ pub trait Listings: Send + Sync {
     /// Makes sure that no put which has ended, of any frontend, can still land on a replica that is in reach.
     fn fence(&self) -> OpFuture<Fence>;
     fn count(&self, accuracy: Accuracy) -> OpFuture<KeyCounts>;
+    /// Adds the live keys of a database to a survey, or a sample of them if they are many. It sees every write that was
+    /// acknowledged before, but is no snapshot. Only the engine of one shard can do it.
+    fn survey(
+        &self,
+        _database: Database,
+        _survey: Survey,
+    ) -> BoxFuture<'static, Result<Survey, SurveyError>> {
+        Box::pin(std::future::ready(Err(OpError::OtherShard.into())))
+    }
     /// Returns the times by which a search judges expiry. A key that has expired by that moment can be
     /// renewed only by a transaction that holds it already.
     fn observe_expiry(&self) -> ExpiryTimes;

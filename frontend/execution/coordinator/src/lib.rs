@@ -23,6 +23,7 @@ pub mod locking;
 #[cfg(any(test, feature = "testing"))]
 pub mod memory;
 pub mod memory_line;
+pub mod one_process;
 pub mod overview;
 mod pages;
 pub mod pools;
@@ -35,6 +36,7 @@ pub mod rounds;
 pub mod scrub;
 pub mod shards;
 pub mod snapshot;
+pub mod space;
 pub mod stall;
 pub mod status;
 pub mod transaction;

@@ -36,6 +36,7 @@ use super::status::{ClusterStatus, PartitionStatus};
 use super::transaction::{Intent, Locked, Need};
 use crate::CommitError;
 use crate::scrub::{Findings, ScrubState};
+use crate::space::{SizedKey, Survey, SurveyError};
 
 /// An engine that keeps all keys in one map.
 pub struct MemoryEngine {
@@ -338,6 +339,23 @@ impl Listings for MemoryEngine {
             (self.this.upgrade().expect("the engine is in use"), self.state.lock().late_puts);
         let fence: Fence = Arc::new(move || this.state.lock().late_puts == late_puts);
         Box::pin(async { Ok(fence) })
+    }
+
+    fn survey(
+        &self,
+        database: Database,
+        mut survey: Survey,
+    ) -> BoxFuture<'static, Result<Survey, SurveyError>> {
+        let now = self.now();
+        for Row { key, content, .. } in self.state.lock().rows.values() {
+            if let Some(data_type) =
+                content.data_type().filter(|_| key.database() == database && content.is_live(now))
+            {
+                let bytes = Row::weight_of(key, content.data_len()) as u64;
+                survey.add(&SizedKey::new(key.as_bytes(), data_type, bytes), 1);
+            }
+        }
+        Box::pin(async move { Ok(survey) })
     }
 
     fn count(&self, _: Accuracy) -> OpFuture<KeyCounts> {

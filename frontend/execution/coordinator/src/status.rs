@@ -1,6 +1,7 @@
 //! The cluster status for `tercet status`, `/readyz` and INFO.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 use tercet_changes::IndexStatus;
@@ -36,6 +37,9 @@ pub struct ClusterStatus {
     /// Whether this is `tercet serve`, which is meant to keep one copy in one database.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub one_database: bool,
+    /// The other processes of `tercet serve` that stand by for this one. The gateway fills it in.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub standbys: Vec<StandbyStatus>,
     /// The limit on the size of the data, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_limit: Option<SizeLimitStatus>,
@@ -155,6 +159,15 @@ impl std::fmt::Display for Versions<'_> {
         let each = self.0.iter().map(|(version, parts)| format!("{version} on {}", parts.join(", ")));
         write!(f, "MIXED: {}", each.collect::<Vec<_>>().join("; "))
     }
+}
+
+/// A process of `tercet serve` that is in touch with the serving one.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct StandbyStatus {
+    /// The address from which it reaches the serving process.
+    pub host: IpAddr,
+    /// Whether it can use the database, and so could take over.
+    pub ready: bool,
 }
 
 /// The limit on the size of the data that is in effect. Sizes are in bytes, as `maxmemory` counts them.

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
 use super::observe::RequestOutcome;
+pub use super::page::refusal::outage_page;
 use super::problem::{Kind, Problem};
 use super::routes::commands_router;
 use super::subrequest::{MISDIRECTED, SubrequestContext};

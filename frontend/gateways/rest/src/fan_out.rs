@@ -22,8 +22,8 @@ use super::headers::accepts;
 use super::observe::Endpoint;
 use super::problem::{Kind, Problem};
 use super::subrequest::{Envelope, Forwarder, Subrequest};
-use super::v1::{batch, keys, resume};
-use super::{App, jobs, listing, path, scrub, upstash};
+use super::v1::{batch, keys, outlines, resume};
+use super::{App, jobs, listing, path, scrub, space, upstash};
 
 /// How long a status request waits for a leader. After that, the frontend shows the cluster as it sees it.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -73,7 +73,7 @@ pub(super) async fn serve(
             sharded.caller.receive_up_to(body, app.gateway.command_bytes_max()).await?
         }
         E::Elements => sharded.caller.receive_up_to(body, app.gateway.command_bytes_max()).await?,
-        E::Batch | E::Upstash if api::path_command(&head).is_none() => {
+        E::Batch | E::Outlines | E::Upstash if api::path_command(&head).is_none() => {
             sharded.caller.receive_json(body).await?
         }
         _ => sharded.caller.receive(body).await?,
@@ -87,6 +87,8 @@ pub(super) async fn serve(
         E::List => listing::partition_of_cursor(target),
         E::AdminScrub => scrub::partition(target)?,
         E::AdminJobs => return jobs::serve_sharded(&sharded).await,
+        E::AdminSpace => return space::serve_sharded(&sharded).await,
+        E::Outlines => return outlines::serve_sharded(&sharded).await,
         E::Worker => return listing::sharded::serve(sharded).await,
         E::Batch => return batch::sharded::serve(&sharded).await,
         E::Upstash => return upstash::sharded::serve(sharded).await,
@@ -159,6 +161,17 @@ impl ShardedRequest {
         match head.status.is_success() {
             true => Ok(http::Response::from_parts(head, bytes.into())),
             false => Err(Problem::of_document(&bytes).unwrap_or_else(|| lost(envelope))),
+        }
+    }
+
+    /// Sends a subrequest for a route that release 0.8.0 lacks, and returns the body of its answer.
+    pub(super) async fn fetch_new(&self, envelope: &Envelope) -> Result<Bytes, Problem> {
+        match self.fetch(envelope, &mut self.caller.app.answer_memory()).await {
+            Err(problem) if problem.kind == Kind::UnknownPath => Err(Problem::new(
+                Kind::ReadUnavailable,
+                "the frontend of a shard runs an earlier release, so finish the upgrade first",
+            )),
+            answer => Ok(answer?.into_body()),
         }
     }
 

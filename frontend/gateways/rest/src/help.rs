@@ -38,6 +38,7 @@ Tercet: a distributed, fault-tolerant key-value store. Redis clients: port 6379.
   GET    /readyz               every key can be read and written (?scope=frontend: some can)
   GET    /metrics              for Prometheus
   GET    /admin/status         the cluster as JSON
+  GET    /admin/space?prefix=  what takes the space: the bytes by prefix, and the largest keys
   POST   /admin/workers/{id}/drain   have a worker hand over what it holds (DELETE: let it stay)
   POST   /admin/failover       have the active frontend hand over to a standby
   GET    /problems             the errors, explained
@@ -54,6 +55,7 @@ Tercet: a distributed, fault-tolerant key-value store. Redis clients: port 6379.
         ("match" = Option<String>, Query, description = "The pattern that the page searches for"),
         ("type" = Option<String>, Query, description = "The type of keys that it searches for"),
         ("page" = Option<String>, Query, description = "The number of the page of matches that it shows"),
+        ("space" = Option<String>, Query, description = "The prefix for which it shows what takes the space"),
         path::Selection),
     responses((status = 200, description = "The page", content(("text/html"), ("text/plain")))))]
 pub(super) async fn index(caller: Caller, target: Uri, headers: HeaderMap) -> Result<Response, Problem> {

@@ -40,6 +40,7 @@ mod routes;
 mod scrub;
 mod server;
 mod socket;
+mod space;
 mod sse;
 mod stated;
 pub mod subrequest;
@@ -89,6 +90,8 @@ struct App {
     requests: RequestMetrics,
     /// The permits that limit how many listings run at once.
     listings: Arc<Semaphore>,
+    /// The permits that limit how many surveys of the space run at once.
+    surveys: Semaphore,
     /// The permits that limit how many change feeds are open at once.
     feeds: Arc<Semaphore>,
     /// The permits for receiving large request bodies. Redis clients have a separate pool, because they keep
@@ -119,6 +122,7 @@ impl App {
             process,
             requests: RequestMetrics::new(),
             listings: Arc::new(Semaphore::new(listing::LISTINGS_MAX)),
+            surveys: Semaphore::new(space::SURVEYS_MAX),
             feeds: Arc::new(Semaphore::new(v1::changes::FEEDS_MAX)),
             record_writes: RecordWrites::default(),
             heads: Heads::default(),

@@ -28,6 +28,8 @@ pub(super) enum Endpoint {
     Changes,
     #[strum(serialize = "v1_elements")]
     Elements,
+    #[strum(serialize = "v1_outlines")]
+    Outlines,
     Upstash,
     KvPut,
     KvGet,
@@ -45,6 +47,7 @@ pub(super) enum Endpoint {
     AdminJobs,
     AdminScrub,
     AdminShards,
+    AdminSpace,
     Help,
     /// The request matches no route: the path is unknown, or does not support the method.
     Unknown,
@@ -172,9 +175,9 @@ mod tests {
 
     #[test]
     fn the_labels_keep_their_released_names() {
-        let endpoints = "v1_get v1_put v1_delete v1_list v1_batch v1_changes v1_elements upstash kv_put kv_get kv_delete \
-                         kv_workers kv_worker healthz readyz metrics admin_status admin_drain admin_failover admin_jobs \
-                         admin_scrub admin_shards help unknown";
+        let endpoints = "v1_get v1_put v1_delete v1_list v1_batch v1_changes v1_elements v1_outlines upstash kv_put kv_get \
+                         kv_delete kv_workers kv_worker healthz readyz metrics admin_status admin_drain admin_failover admin_jobs \
+                         admin_scrub admin_shards admin_space help unknown";
         assert_eq!(Endpoint::VARIANTS.join(" "), endpoints);
         let outcomes =
             "ok not_found refused unauthorized busy no_quorum unavailable uncertain loading cancelled";

@@ -10,8 +10,8 @@ use utoipa::OpenApi;
 
 use super::problem::ProblemDocument;
 use super::v1::elements::{documents, hashes, lists, sets, streams, zsets};
-use super::v1::{batch, changes, keys, list};
-use super::{App, frontends, help, idempotency, jobs, kv, listing, scrub, upstash, workers};
+use super::v1::{batch, changes, keys, list, outlines};
+use super::{App, frontends, help, idempotency, jobs, kv, listing, scrub, space, upstash, workers};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -27,7 +27,7 @@ use super::{App, frontends, help, idempotency, jobs, kv, listing, scrub, upstash
     ),
     paths(
         keys::get_value, keys::put_value, keys::delete_value,
-        list::list_keys, batch::run_batch, changes::follow_changes,
+        list::list_keys, batch::run_batch, changes::follow_changes, outlines::read_outlines, space::survey,
         hashes::list_fields, hashes::get_field, hashes::put_field, hashes::delete_field,
         lists::list_items, lists::push_items, lists::pop_item, lists::get_item, lists::put_item,
         sets::list_members, sets::has_member, sets::put_member, sets::delete_member,
@@ -133,7 +133,7 @@ fn complete(path: &str, method: &str, operation: &mut Value) {
             ]});
         }
     }
-    let is_repeatable = method != "get" && path.starts_with("/v1/");
+    let is_repeatable = method != "get" && path.starts_with("/v1/") && path != "/v1/outlines";
     declared.extend(is_repeatable.then(|| json!({
         "name": idempotency::HEADER,
         "in": "header",

@@ -24,9 +24,9 @@ use super::page::refusal::Reader;
 use super::problem::Problem;
 use super::subrequest::{Forwarder, SubrequestContext};
 use super::v1::elements::{documents, hashes, lists, sets, streams, zsets};
-use super::v1::{batch, changes, keys, list};
+use super::v1::{batch, changes, keys, list, outlines};
 use super::{
-    App, fan_out, frontends, help, jobs, kv, listing, openapi, page, scrub, stated, upstash, workers,
+    App, fan_out, frontends, help, jobs, kv, listing, openapi, page, scrub, space, stated, upstash, workers,
 };
 
 #[rustfmt::skip] // A table.
@@ -38,6 +38,7 @@ fn routes() -> Vec<(&'static str, Endpoint, MethodRouter<Arc<App>>)> {
         ("/v1/kv/{*key}", E::Put, put(keys::put_value)),
         ("/v1/kv/{*key}", E::Delete, delete(keys::delete_value)),
         ("/v1/batch", E::Batch, post(batch::run_batch)),
+        ("/v1/outlines", E::Outlines, post(outlines::read_outlines)),
         ("/v1/changes", E::Changes, get(changes::follow_changes)),
 
         ("/v1/hashes/{key}/fields", E::Elements, get(hashes::list_fields)),
@@ -74,6 +75,7 @@ fn routes() -> Vec<(&'static str, Endpoint, MethodRouter<Arc<App>>)> {
         ("/admin/jobs/{name}/pause", E::AdminJobs, post(jobs::pause).delete(jobs::resume)),
         ("/admin/scrub", E::AdminScrub, post(scrub::scrub)),
         ("/admin/shards", E::AdminShards, post(frontends::reshard)),
+        ("/admin/space", E::AdminSpace, get(space::survey)),
         ("/admin/workers/{id}/drain", E::AdminDrain, post(workers::drain).delete(workers::stay)),
 
         ("/", E::Help, get(help::index)),

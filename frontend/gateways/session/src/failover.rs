@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tercet_commands::Message;
-use tercet_coordinator::status::FrontendStatus;
+use tercet_coordinator::status::{FrontendStatus, StandbyStatus};
 use tercet_monitoring::symptom::Symptom;
 use tokio::sync::Notify;
 
@@ -33,6 +33,8 @@ pub struct Failover {
     trusted_until: AtomicU64,
     awaited_listeners: AtomicUsize,
     frontends: Mutex<Vec<FrontendStatus>>,
+    /// The standbys of `tercet serve`, which run no frontend.
+    standbys: Mutex<Vec<StandbyStatus>>,
     /// The Redis address of the last standby that was ready, or else of the previous active frontend.
     last_peer: Mutex<Option<String>>,
     /// The names that Sentinel clients have asked for: each once, the latest last.
@@ -150,6 +152,14 @@ impl Failover {
             self.set_last_peer(&standby.address);
         }
         *self.frontends.lock() = frontends;
+    }
+
+    pub fn standbys(&self) -> Vec<StandbyStatus> {
+        self.standbys.lock().clone()
+    }
+
+    pub fn set_standbys(&self, standbys: Vec<StandbyStatus>) {
+        *self.standbys.lock() = standbys;
     }
 
     /// Returns the Redis address of the last ready standby, or else of the previous active

@@ -50,6 +50,7 @@ impl Gateway {
         status.symptoms.extend(self.failover.symptoms());
         ClusterStatus {
             frontends: self.failover.frontends(),
+            standbys: self.failover.standbys(),
             pressure: self.admission.pressure(),
             replication: self.replication.status(),
             ..status

@@ -143,6 +143,10 @@ impl Replica for FakeReplica {
         Err(Status::unimplemented(""))
     }
 
+    async fn sample(&self, _: Request<v1::SampleRequest>) -> Result<Response<v1::SampleReply>, Status> {
+        Err(Status::unimplemented("no keys here"))
+    }
+
     async fn count(&self, _: Request<v1::CountRequest>) -> Result<Response<v1::CountReply>, Status> {
         Err(Status::unimplemented("no keys here"))
     }

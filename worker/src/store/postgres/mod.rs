@@ -66,6 +66,7 @@ mod rebuild;
 mod records;
 mod redo;
 mod relog;
+mod sample;
 pub(super) mod schema;
 mod seal;
 mod server;
@@ -92,6 +93,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use tercet_common::sync::{Changes, DigestEntry, PeerProgress};
 use tercet_common::{Body, KeyHash, PartitionId, Piece, Promise, Row, UnixMillis};
+use tercet_monitoring::sample::{SamplePage, SampleRequest};
 use tercet_monitoring::symptom::Symptom;
 use tercet_scheduler::Scheduler;
 use tokio::task::JoinHandle;
@@ -644,6 +646,10 @@ impl Store for PostgresStore {
 
     fn estimate_count(&self, partitions: Vec<PartitionId>, now: UnixMillis) -> StoreFuture<'_, KeyCounts> {
         self.call(move |session| async move { count::estimate(&session, &partitions, now).await })
+    }
+
+    fn sample(&self, request: SampleRequest) -> StoreFuture<'_, SamplePage> {
+        self.call(move |session| async move { sample::page(&session, &request).await })
     }
 
     fn change(&self, change: PartitionChange) -> BoxFuture<'_, CommitOutcome> {

@@ -39,6 +39,7 @@ mod guest;
 mod libpq;
 mod limits;
 mod logins;
+mod lookup;
 mod memo;
 mod monitor;
 mod packing;
@@ -46,6 +47,7 @@ mod pooler;
 mod prefixes;
 mod relog;
 mod room;
+mod sample;
 mod schemas;
 mod seal;
 mod services;
@@ -880,6 +882,14 @@ async fn every_statement_by_key_goes_through_its_index() {
             (&reader, "expiry", expired::FIRST_EXPIRY, "'{1,2}', '{0,0}'".to_owned(), "entry_expiry"),
             (&reader, "hashes", new_keys::HASHES, "'{1,2}', 500".to_owned(), "entry_pkey"),
             (&reader, "between", new_keys::HASHES_BETWEEN, "1, '', '\\xff', 500".to_owned(), "entry_pkey"),
+            (&reader, "largest", &super::sample::LARGEST, "0, '', '', 0".to_owned(), "entry_large"),
+            (
+                &reader,
+                "blocks",
+                &super::sample::IN_BLOCKS,
+                "0, '', '', 0, '{1}'".to_owned(),
+                "Tid Range Scan",
+            ),
             (&writer, "purge", &*purge::PURGE, "'{1,2}', '', 500".to_owned(), "entry_pkey"),
             (&writer, "evict", &change::EVICT, evict, "entry_pkey"),
             (&writer, "drop", leftovers::DROP, "'{1,2}', 500".to_owned(), "entry_pkey"),

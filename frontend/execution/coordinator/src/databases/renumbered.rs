@@ -18,6 +18,7 @@ use crate::databases::numbering::{CurrentNumbering, Layout, Numbering};
 use crate::engine::{Engine, OpFuture};
 use crate::inspect::Inspect;
 use crate::progress::Progress;
+use crate::space::{Survey, SurveyError};
 use crate::transaction::{CommitError, Committed, Intent, KeyChange, Locked, Locks, Need, Order, Versions};
 
 /// Wraps an engine, and translates between the database numbers that clients use and those under which keys are
@@ -165,6 +166,15 @@ impl Renumbered {
     /// See [`crate::engine::Listings::some_keys`].
     pub(crate) fn some_keys(&self, from: RowId, limit: usize, database: Database) -> OpFuture<KeyPage> {
         self.list(database, |database| self.stored.listings.some_keys(from, limit, database))
+    }
+
+    /// See [`crate::engine::Listings::survey`].
+    pub fn survey(&self, shown: Database, survey: Survey) -> BoxFuture<'static, Result<Survey, SurveyError>> {
+        let Layout { numbering, retired, .. } = self.numbering.layout();
+        match numbering.stored(shown) {
+            database if retired.contains(&database) => Box::pin(std::future::ready(Ok(survey))),
+            database => self.stored.listings.survey(database, survey),
+        }
     }
 
     /// Lists keys of the clients' database `shown` by `ask`, which gets its stored number.

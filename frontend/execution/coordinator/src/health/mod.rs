@@ -157,12 +157,19 @@ impl Symptoms {
 
     fn of_service(&mut self, status: &ClusterStatus) {
         let partitions = status.partitions;
-        for (name, count, lack) in [
-            (Name::QuorumLost, partitions.unavailable, "have no reachable quorum"),
-            (Name::WriteQuorumLost, partitions.unwritable, "have no quorum that stores writes"),
-            (Name::UnderReplicated, partitions.under_replicated, "lack a replica"),
+        for (name, count, lack, failure) in [
+            (Name::QuorumLost, partitions.unavailable, "have no reachable quorum", "does not answer"),
+            (
+                Name::WriteQuorumLost,
+                partitions.unwritable,
+                "have no quorum that stores writes",
+                "stores no writes",
+            ),
+            (Name::UnderReplicated, partitions.under_replicated, "lack a replica", "is out of reach"),
         ] {
-            if count > 0 {
+            if count > 0 && status.one_database {
+                self.add(name, CLUSTER, format!("the database {failure}"));
+            } else if count > 0 {
                 self.add(name, CLUSTER, format!("{count} of {} partitions {lack}", partitions.total));
             }
         }

@@ -2,7 +2,7 @@
 //! adds the list of keys and the value.
 
 use http::Uri;
-use tercet_common::{Key, Row, UnixMillis, WorkerId};
+use tercet_common::{DataType, Key, Row, UnixMillis, WorkerId};
 use tercet_coordinator::inspect::{ReplicaCopy, copies};
 
 use super::{Escaped, Html, duration, grouped, html, paragraph, preview};
@@ -57,6 +57,15 @@ pub(super) async fn render(out: &mut Html, caller: &Caller, wanted: &Result<Opti
     ));
 }
 
+/// Returns the name that the search form has for a type. TYPE gives some types the names of Redis's modules.
+fn type_name(data_type: DataType) -> &'static str {
+    match data_type {
+        DataType::Json => "json",
+        DataType::Bloom => "bloom",
+        other => other.name(),
+    }
+}
+
 fn row_of(copy: &ReplicaCopy) -> Option<&Row> {
     if let ReplicaCopy::Row(row) = copy { Some(row) } else { None }
 }
@@ -68,7 +77,7 @@ fn outline(out: &mut Html, newest: Option<&Row>, now: UnixMillis) {
     let Some((row, data_type)) = living.and_then(|row| Some((row, row.content.data_type()?))) else {
         return html!(out, " data-version=''");
     };
-    html!(out, " data-version='{}' data-type='{}'", row.ballot, data_type.name());
+    html!(out, " data-version='{}' data-type='{}'", row.ballot, type_name(data_type));
     row.content.expires_at().iter().for_each(|at| html!(out, " data-expires='{}'", at.0));
 }
 
@@ -80,12 +89,18 @@ fn cards(
     newest: Option<&Row>,
     now: UnixMillis,
 ) {
-    html!(
-        out,
-        "<p>The copies of <code>{}</code>, which belongs to partition {}:</p><div class='copies'>",
-        preview(key.as_bytes(), PREVIEW_BYTES),
-        key.partition()
-    );
+    let name = preview(key.as_bytes(), PREVIEW_BYTES);
+    let is_only_copy = caller.app.gateway.config.has_one_database;
+    match is_only_copy {
+        true => html!(out, "<p><code>{}</code> as it is stored:</p>", name),
+        false => html!(
+            out,
+            "<p>The copies of <code>{}</code>, which belongs to partition {}:</p>",
+            name,
+            key.partition()
+        ),
+    }
+    html!(out, "<div class='copies'>");
     for (worker, copy) in held {
         let (tone, state) = match copy {
             ReplicaCopy::NoAnswer => ("bad", "no answer"),
@@ -93,7 +108,8 @@ fn cards(
             ReplicaCopy::Nothing => ("", "no such key"),
             ReplicaCopy::Row(_) => ("good", "newest"),
         };
-        html!(out, "<article class='card'><h3>{} <span class='badge {}'>{}</span></h3>", worker, tone, state);
+        let place = if is_only_copy { "PostgreSQL" } else { worker.as_str() };
+        html!(out, "<article class='card'><h3>{} <span class='badge {}'>{}</span></h3>", place, tone, state);
         if let Some(row) = row_of(copy) {
             match caller.permit_value(key, row.content.data_type()) {
                 Ok(()) => version(out, row, now),
@@ -140,9 +156,11 @@ fn version(out: &mut Html, row: &Row, now: UnixMillis) {
     }
     html!(out, "<dl>");
     if let (Some(data_type), Some(_)) = (row.content.data_type(), row.content.root()) {
-        html!(out, "<dt>Type<dd>{}, in pages", data_type.name());
+        html!(out, "<dt>Type<dd>{}, in pages", type_name(data_type));
     } else if let Some(data_type) = row.content.data_type() {
-        html!(out, "<dt>Type<dd>{}, stored in {} bytes", data_type.name(), grouped(row.content.data_len()));
+        let len = row.content.data_len();
+        let unit = if len == 1 { "byte" } else { "bytes" };
+        html!(out, "<dt>Type<dd>{}, stored in {} {}", type_name(data_type), grouped(len), unit);
     }
     match row.content.expires_at() {
         Some(at) if at > now => html!(out, "<dt>Expires<dd>in {}", duration(at.0.abs_diff(now.0))),

@@ -7,6 +7,7 @@ mod frontends;
 mod jobs;
 mod latency;
 mod lookup;
+mod one_process;
 pub(super) mod rates;
 pub(super) mod refusal;
 mod ring;
@@ -19,7 +20,7 @@ use std::sync::LazyLock;
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use http::header;
+use http::{HeaderName, header};
 use sha2::{Digest, Sha256};
 use tercet_coordinator::overview::grouped;
 use tercet_settings::units::age as duration;
@@ -36,6 +37,7 @@ const SCRIPT: &str = concat!(
     include_str!("script/views.js"),
     include_str!("script/value.js"),
     include_str!("script/keys.js"),
+    include_str!("script/space.js"),
     include_str!("script/address.js"),
     include_str!("script/help.js"),
     include_str!("script/command.js"),
@@ -70,8 +72,12 @@ impl Html {
         let _ = self.0.write_fmt(markup);
     }
 
-    /// Wraps this content in a whole HTML page with the given title, and returns it as a response.
     fn into_page(self, title: &str) -> Response {
+        self.into_document(title).into_response()
+    }
+
+    /// Wraps this content in a whole HTML page with the given title, and returns it after its headers.
+    fn into_document(self, title: &str) -> ([(HeaderName, &'static str); 3], String) {
         let (title, main) = (Escaped(&title), self.0);
         let page =
             format!(include_str!("frame.html"), title = title, style = STYLE, main = main, script = SCRIPT);
@@ -80,7 +86,7 @@ impl Html {
             (header::CONTENT_SECURITY_POLICY, POLICY.as_str()),
             (header::CACHE_CONTROL, "no-store"),
         ];
-        (headers, page).into_response()
+        (headers, page)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The page that a browser gets in place of a problem document, when it has asked for a page.
 
 use axum::response::Response;
-use http::{HeaderMap, HeaderValue, header};
+use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 use super::{Html, html, prose};
 use crate::headers::accepts;
@@ -58,9 +58,24 @@ fn render(problem: &Problem) -> Response {
         ),
         kind => (kind.facts().title, problem.detail.as_str()),
     };
+    banner(title, detail, problem.kind.facts().status.is_server_error()).into_page(title)
+}
+
+/// Returns the headers and the text of the page for a process that serves nobody. `explanation` says why, and what to do.
+pub fn outage_page(explanation: &str) -> ([(HeaderName, &'static str); 3], String) {
+    const TITLE: &str = "Tercet is not serving";
+    banner(TITLE, explanation, true).into_document("Not serving")
+}
+
+/// Renders a refusal. If it `may_pass`, the page's script keeps asking for the page that was wanted.
+fn banner(title: &str, detail: &str, may_pass: bool) -> Html {
     let mut out = Html::default();
     html!(out, "<div class='card banner bad'><h1>{}</h1><p id='refusal'>", title);
     prose(&mut out, detail);
-    html!(out, "</p></div>");
-    out.into_page(title)
+    html!(out, "</p>");
+    if may_pass {
+        html!(out, "<small id='retrying' hidden>This page keeps trying.</small>");
+    }
+    html!(out, "</div>");
+    out
 }

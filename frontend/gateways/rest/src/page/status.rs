@@ -10,7 +10,8 @@ use tercet_coordinator::overview::{FailureCost, latency, worker_state};
 use tercet_coordinator::status::{Breaker, ClusterStatus, Health, WorkerStatus};
 
 use super::{
-    Html, data, duration, frontends, grouped, html, jobs, lookup, paragraph, preview, prose, ring, shards,
+    Html, data, duration, frontends, grouped, html, jobs, lookup, one_process, paragraph, preview, prose,
+    ring, shards,
 };
 use crate::App;
 use crate::caller::Caller;
@@ -36,6 +37,7 @@ pub(crate) async fn serve(caller: &Caller, target: &Uri) -> Result<Response, Pro
     let mut out = Html::default();
     html!(out, "<p id='stale' class='card banner bad' role='alert' data-kept hidden></p>");
     let title = match &status {
+        Some(status) if status.one_database => process(&mut out, app, status),
         Some(status) => cluster(&mut out, app, status, wanted.iter().flatten().next()),
         None => {
             html!(
@@ -47,25 +49,39 @@ pub(crate) async fn serve(caller: &Caller, target: &Uri) -> Result<Response, Pro
             "Keys"
         }
     };
+    data::space(&mut out);
     lookup::render(&mut out, caller, &wanted).await;
-    data::command_box(&mut out, app);
+    data::command_box(&mut out);
     // Jobs come and go, which would move the forms if they stood below.
     status.iter().for_each(|status| jobs::render(&mut out, status));
     if caller.may("slowlog|get", None) {
         slow_commands(&mut out, caller);
     }
     if let Some(status) = &status {
+        let subject = match status.one_database {
+            true => "One copy of every key, in PostgreSQL · serving".to_owned(),
+            false => format!("Cluster {} · ring epoch {} · frontend up", status.cluster_id, status.epoch),
+        };
         html!(
             out,
-            "<small id='about'>Cluster {} · ring epoch {} · frontend up for {} · Tercet {}</small>",
-            status.cluster_id,
-            status.epoch,
+            "<small id='about'>{} for {} · Tercet {}</small>",
+            subject,
             duration(status.uptime_seconds * 1000),
             env!("CARGO_PKG_VERSION"),
         );
     }
     html!(out, "<noscript data-kept><small>Reload the page to update it.</small></noscript>");
     Ok(out.into_page(title))
+}
+
+/// Writes the state of `tercet serve`, and returns its headline.
+fn process(out: &mut Html, app: &App, status: &ClusterStatus) -> &'static str {
+    let headline = summary(out, status);
+    html!(out, "<section id='tiles' class='tiles fifths'>");
+    one_process::tiles(out, status);
+    app.rates.render(out);
+    html!(out, "</section>");
+    headline
 }
 
 /// Writes the state of the cluster, and returns its headline. The ring marks the partition of `key`.
@@ -91,6 +107,7 @@ fn cluster(out: &mut Html, app: &App, status: &ClusterStatus, key: Option<&Key>)
 /// Writes the summary of the cluster's state, and returns its headline.
 fn summary(out: &mut Html, status: &ClusterStatus) -> &'static str {
     let (tone, headline) = match status.worst() {
+        Some(_) if status.epoch == 0 && status.one_database => ("warn", "Starting"),
         Some(_) if status.epoch == 0 => ("warn", "Waiting for workers"),
         Some(_) if !status.ready => ("bad", "Keys are unavailable"),
         Some(Severity::Critical) => ("bad", "Needs attention now"),
@@ -112,7 +129,10 @@ fn summary(out: &mut Html, status: &ClusterStatus) -> &'static str {
             part,
             tone_of(*severity)
         );
-        html!(out, "<b>{}</b> ", part);
+        // One process has no other parts from which the name of this one would have to tell it.
+        if !status.one_database {
+            html!(out, "<b>{}</b> ", part);
+        }
         prose(out, cause);
         html!(out, "<br><small>");
         prose(out, remedy);

@@ -11,6 +11,7 @@ mod item;
 pub(super) mod keys;
 pub(super) mod list;
 pub(super) mod media_types;
+pub(super) mod outlines;
 pub(super) mod resume;
 mod store;
 pub(crate) mod value;

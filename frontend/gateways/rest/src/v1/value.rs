@@ -17,7 +17,7 @@ use crate::problem::Problem;
 /// The type of a value, as Redis's `TYPE` names it.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Type {
+pub(crate) enum Type {
     #[default]
     String,
     Hash,

@@ -66,7 +66,7 @@ async fn routes_that_show(gateway: &Gateway, secret: &str) -> BTreeSet<String> {
 async fn no_route_shows_a_key_that_the_user_may_not_read() {
     let gateway = gateway_with_secrets("~* +@all").await;
     for (secret, targets) in [
-        (NAME, &["/", "/admin/status", "/api/kv/worker/w1", "/slowlog/get", "/v1/kv"][..]),
+        (NAME, &["/", "/admin/space", "/admin/status", "/api/kv/worker/w1", "/slowlog/get", "/v1/kv"][..]),
         (VALUE, &["/", "/api/kv/hidden-name", "/api/kv/worker/w1", "/slowlog/get", "/v1/kv/hidden-name"]),
         (INDEX, &["/", "/admin/status"]),
     ] {

@@ -11,6 +11,7 @@ mod kv;
 mod limits;
 mod listing;
 mod pages;
+mod space;
 mod stated;
 mod upstash;
 mod v1;

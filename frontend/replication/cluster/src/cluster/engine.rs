@@ -21,6 +21,7 @@ use tercet_coordinator::engine::{
     Admin, ExpiryTimes, Fence, Flushes, Listings, MemoryTurn, Operations, Properties, Settling, Values,
 };
 use tercet_coordinator::scrub::ScrubState;
+use tercet_coordinator::space::{Survey, SurveyError};
 use tercet_coordinator::status::ClusterStatus;
 use tercet_coordinator::transaction::{Intent, Locked, Need};
 use tercet_core::op::ReadLevel;
@@ -120,6 +121,11 @@ impl Listings for ClusterEngine {
     fn count(&self, accuracy: Accuracy) -> Answer<KeyCounts> {
         let cluster = self.0.clone();
         Box::pin(async move { cluster.census.count(&cluster.context, &cluster.scans, accuracy).await })
+    }
+
+    fn survey(&self, database: Database, survey: Survey) -> BoxFuture<'static, Result<Survey, SurveyError>> {
+        let cluster = self.0.clone();
+        Box::pin(async move { scan::sample::survey(&cluster.scans, database, survey).await })
     }
 
     fn observe_expiry(&self) -> ExpiryTimes {

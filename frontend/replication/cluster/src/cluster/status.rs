@@ -107,6 +107,7 @@ impl Cluster {
             expired_keys: self.traffic.expired_keys(),
             replicas: config.map_or(0, |config| config.copies()),
             one_database: self.config.has_one_database,
+            standbys: Vec::new(),
             size_limit: SizeLimitStatus::of(&context.hub),
             workers,
             partitions: survey.partitions.shown(self.config.has_one_database),

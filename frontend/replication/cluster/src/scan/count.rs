@@ -52,6 +52,24 @@ struct Lagging {
     behind: HashSet<(PartitionId, WorkerIx)>,
 }
 
+impl Lagging {
+    fn of(Scans { cores, repairs, .. }: &Scans) -> Self {
+        Self { being_written: cores.being_written(), behind: repairs.behind(cores) }
+    }
+}
+
+/// Assigns each partition to the one of its replicas that lags least, among the members that are `up`. Returns the members
+/// with their partitions, or `None` if a partition has no such replica.
+pub(super) fn shares(
+    scans: &Scans,
+    ring: &RingState,
+    partitions: &[PartitionId],
+    up: &[bool],
+) -> Option<Vec<(usize, Vec<PartitionId>)>> {
+    let groups = groups(ring, partitions, up, &Lagging::of(scans), Accuracy::Any)?;
+    Some(groups.into_iter().map(|group| (group.counters[0], group.partitions)).collect())
+}
+
 /// Counts the keys of each database at the workers. Without concurrent writes the count is exact, but [`Accuracy::Any`]
 /// takes one replica's estimate, and [`Accuracy::Sampled`] compares the replicas' estimates. A slow worker is soon skipped;
 /// the full timeout applies only when a partition has no other replica.
@@ -65,8 +83,7 @@ pub(crate) async fn at_workers(
     now: UnixMillis,
     job: Option<Job>,
 ) -> Result<KeyCounts, OpError> {
-    let (ring, cores) = (scans.ring()?, &scans.cores);
-    let lagging = Lagging { being_written: cores.being_written(), behind: scans.repairs.behind(cores) };
+    let (ring, lagging) = (scans.ring()?, Lagging::of(scans));
     let mut total = KeyCounts::new();
     let mut except = Exceptions::new();
     for LoggedKey { id, key, state, .. } in logged {

@@ -15,6 +15,7 @@ mod logged;
 mod moment;
 mod overlay;
 mod pages;
+pub(super) mod sample;
 pub(super) mod values;
 
 use std::collections::BTreeMap;

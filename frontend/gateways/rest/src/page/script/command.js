@@ -58,8 +58,7 @@ function formatReply(resp) {
 
 /** @param {string} line */
 async function run(line) {
-  const [log, database, task] = [find("#replies"), field("#console", "db"), new AbortController()];
-  const db = database.valueAsNumber;
+  const [log, { db }, task] = [find("#replies"), view, new AbortController()];
   const waiting = element("p", button("Stop waiting", () => task.abort()));
   log.append(element("div", element("code", `${db ? `[${db}]` : ""}> ${line}`), waiting));
   if (log.childElementCount > REPLIES_KEPT) log.firstElementChild?.remove();
@@ -74,7 +73,10 @@ async function run(line) {
     if (danger && !confirm(`${danger} Run it?`)) throw new Error("The command was not run.");
     const isSelect = /^select$/i.test(words[0]);
     const { bytes, isCut } = await send(words, isSelect ? 0 : db, task.signal);
-    if (isSelect) database.value = words[1];
+    if (isSelect && bytes.startsWith("+")) {
+      field("#browser", "db").valueAsNumber = Number(words[1]);
+      chooseDatabase();
+    }
     const note = isCut ? element("small", `Only the first ${SHOWN_BYTES / 1024} KiB are shown.`) : "";
     waiting.replaceWith(element(bytes.startsWith("-") ? "pre.error" : "pre", formatReply(isCut ? wholeCharacters(bytes) : bytes)), note);
   } catch (error) {

@@ -45,6 +45,11 @@ async function render(query) {
   }
 }
 
+/** Shows why something fails. A screen reader would repeat an alert at every change. @param {HTMLElement} place @param {string} text */
+function showCause(place, text) {
+  if (place.textContent !== text.replaceAll("`", "")) place.replaceChildren(...prose(text));
+}
+
 /** Updates the page, or warns that it is out of date and says why. */
 async function refresh() {
   const [query, number, warning] = [location.search, ++updates.begun, find("#stale")];
@@ -55,9 +60,7 @@ async function refresh() {
   warning.hidden = typeof fresh !== "string";
   if (typeof fresh === "string") {
     document.title = "Out of date · Tercet";
-    const text = `This page is out of date. ${fresh}`;
-    // A screen reader would repeat the alert at every change.
-    if (warning.textContent !== text) warning.textContent = text;
+    showCause(warning, `This page is out of date. ${fresh}`);
     return;
   }
   document.title = fresh.title;
@@ -74,4 +77,16 @@ async function keepFresh() {
   }
 }
 
+/** Keeps a refusal's reason up to date, and loads the page that was wanted once the server has something else to say. */
+async function keepTrying() {
+  find("#retrying").hidden = false;
+  for (;;) {
+    await new Promise((resolve) => setTimeout(resolve, INTERVAL_MS));
+    const outcome = await render(location.search).catch((error) => error);
+    if (outcome instanceof Document || (outcome instanceof Refusal && outcome.status < 500)) return location.reload();
+    showCause(find("#refusal"), causeOf(outcome));
+  }
+}
+
 if (document.getElementById("stale")) keepFresh();
+if (document.getElementById("retrying")) keepTrying();

@@ -3,6 +3,7 @@
 /** The most that is shown of a string, a document or a reply. */
 const SHOWN_BYTES = 64 * 1024;
 const LOGGED_OUT = "You are no longer logged in: the password has changed, or the user is disabled or deleted. Reload the page to log in.";
+const NO_ANSWER = "Tercet does not answer. Check that it runs and that this machine can reach it, and read its log.";
 
 /** @param {string} name A tag, then classes, with dots between them. @param {(Node | string)[]} children */
 function element(name, ...children) {
@@ -33,7 +34,7 @@ const prose = (text) => text.split(/`([^`]*)`/).map((part, at) => (at % 2 ? elem
 /** Says why a request has failed. @param {unknown} error */
 function causeOf(error) {
   // This is how fetch reports a lost connection and a timeout.
-  if (error instanceof TypeError || error instanceof DOMException) return "The frontend does not answer.";
+  if (error instanceof TypeError || error instanceof DOMException) return NO_ANSWER;
   return error instanceof Error ? error.message : String(error);
 }
 
@@ -80,11 +81,20 @@ async function request(path, options) {
   const address = new URL(`./${path}`, location.origin + location.pathname);
   const response = await fetch(address, { cache: "no-store", ...options });
   if (response.ok) return response;
-  const isPage = response.headers.get("content-type")?.startsWith("text/html");
-  const problem = isPage
-    ? { detail: documentOf(await response.text()).getElementById("refusal")?.textContent }
-    : await response.json().catch(() => ({}));
-  throw new Refusal(response.status, problem.detail ?? problem.error ?? `${response.status} ${response.statusText}`);
+  const reason = await reasonOf(response).catch(() => null);
+  throw new Refusal(response.status, reason || `${response.status} ${response.statusText}`);
+}
+
+/** Returns the server's words for a refusal, if the answer has any. @param {Response} response @returns {Promise<string | undefined>} */
+async function reasonOf(response) {
+  const type = response.headers.get("content-type") ?? "";
+  if (type.startsWith("text/plain")) return (await response.text()).trim();
+  if (type.startsWith("text/html")) {
+    const parts = documentOf(await response.text()).getElementById("refusal")?.childNodes ?? [];
+    return Array.from(parts, (part) => (part instanceof Element ? `\`${part.textContent}\`` : part.textContent)).join("");
+  }
+  const problem = await response.json();
+  return problem.detail ?? problem.error;
 }
 
 /** Reads the beginning of a body, and cancels the rest. @param {Response} response @param {number} bytesMax */

@@ -4,11 +4,10 @@
 /**
  * @typedef {object} Opened The part of a value that is shown.
  * @property {Key} key
- * @property {Position} from
- * @property {number} before The number of elements on earlier pages.
- * @property {string} [version] What the copies said before the value was last read.
- * @property {boolean} [isMissing]
+ * @property {Start[]} starts Where each page of elements up to the shown one begins.
+ * @property {string} [version] What was known of the key before its value was last read.
  */
+/** @typedef {{from: Position, before: number}} Start `before` is the number of elements on earlier pages. */
 /** @typedef {string | number} Position A cursor, an index or an entry's id. Each begins at 0. */
 /**
  * @typedef {object} Collection
@@ -21,6 +20,10 @@
  */
 
 const ELEMENTS_SHOWN = 50;
+/** @type {Start[]} */
+const FIRST_PAGE = [{ from: 0, before: 0 }];
+/** The types whose elements may expire, which gives the key no new version. */
+const FADING_TYPES = ["hash", "set"];
 /** The numbers of elements that are asked for in turn, until an answer fits into `ANSWER_BYTES`. */
 const REQUEST_SIZES = [ELEMENTS_SHOWN, 5, 1];
 const ANSWER_BYTES = 2 * 1024 * 1024;
@@ -86,12 +89,12 @@ let opened = null;
 /** Turns the name that TYPE gives into that of the form. @type {(type: string) => string} */
 const typeOf = (type) => type.replace("ReJSON-RL", "json").replace("MBbloom--", "bloom");
 
-/** @type {(key: Key) => string} */
+/** @type {(key: {name: Bytes}) => string} */
 const titleOf = (key) => shortened(key.name, escaped) || '""';
 
-/** @param {Key | null} key @param {Position} from @param {number} before */
-function showValue(key, from = 0, before = 0) {
-  const part = (opened = key && { key: { ...key }, from, before });
+/** @param {Key | null} key @param {Start[]} starts */
+function showValue(key, starts = FIRST_PAGE) {
+  const part = (opened = key && { key: { ...key }, starts });
   if (!part?.key.type) return valuePane.clear();
   valuePane.show(async (out, signal) => {
     await fillValue(part, out, signal);
@@ -99,15 +102,19 @@ function showValue(key, from = 0, before = 0) {
   });
 }
 
-/** Reads the value again if its copies have changed, or if nothing is known of them. */
-function followValue() {
+/** Reads the value again if its copies, its row in the list or its length have changed, or if nothing is known of the copies. */
+async function followValue() {
   if (!opened || valuePane.isBusy) return;
-  const copies = find("#copies");
-  const type = typeOf(copies.dataset.type ?? opened.key.type);
-  if (type !== opened.key.type) opened = { key: { ...opened.key, type }, from: 0, before: 0 };
-  // The fields of a hash expire without a new version.
-  const [part, version] = [opened, copies.dataset.version?.concat(copies.querySelector("pre")?.textContent ?? "")];
-  if (!type || (version !== undefined && version === part.version)) return;
+  const copies = find("#copies").dataset;
+  const [outline] = listed.find(([key]) => key.name === opened?.key.name) ?? [];
+  // The copies may lack the last writes, which the list has.
+  const type = (outline?.isMissing === false && !outlines.failure ? outline.type : copies.type) ?? opened.key.type;
+  if (type !== opened.key.type) opened = { key: { ...opened.key, type }, starts: FIRST_PAGE };
+  const [part, counting] = [opened, FADING_TYPES.includes(type) && COLLECTIONS[type]?.length];
+  const facts = [copies.version, outline?.isMissing, outline?.expiresAt, outline?.bytes].join();
+  const length = counting ? await lengthOf(part.key, counting, AbortSignal.timeout(TIMEOUT_MS)) : 0;
+  const version = copies.version === undefined || Number.isNaN(length) ? undefined : `${facts},${length}`;
+  if (!type || part !== opened || valuePane.isBusy || (version !== undefined && version === part.version)) return;
   valuePane.update(async (out, signal) => {
     await fillValue(part, out, signal);
     part.version = version;
@@ -121,24 +128,30 @@ async function fillValue(part, out, signal) {
     if (error instanceof Refusal && error.status === 404) return null;
     throw error;
   });
-  part.isMissing = !shown;
   out.append(...(shown ?? [element("p", "This key has expired or was deleted.")]));
-  showOutlines();
+  if (!shown) followList();
 }
 
 /** Returns null, or fails with status 404, if the key does not exist. @param {Opened} part @param {AbortSignal} signal */
-async function readValue({ key, from, before }, signal) {
+async function readValue({ key, starts }, signal) {
   // Browsers drop the segments `.` and `..` from a path, however they are encoded.
   if (/^\.{0,2}$/.test(key.name) || key.name.length > PATH_KEY_BYTES) return readByBatch(key, signal);
   const collection = COLLECTIONS[key.type];
-  if (collection) return readElements(key, collection, from, before, signal);
+  if (collection) return readElements(key, collection, starts, signal);
   const path = `v1/${key.type === "json" ? "json" : "kv"}/${percentEncoded(key.name)}?db=${key.db}`;
   const response = await request(path, { signal });
+  if (key.type === "bloom") return filterView((await response.json()).value);
   const { bytes, isCut } = await beginningOf(response, SHOWN_BYTES);
   // A proxy that compresses the answer does not pass its length on.
   const sent = Number(response.headers.get("content-length"));
   const size = isCut ? (sent > SHOWN_BYTES ? sent : Infinity) : bytes.length;
   return valueView(bytes, size, key.type !== "string");
+}
+
+/** Shows the settings and counts of a Bloom filter, whose items cannot be listed. @param {Record<string, number | null>} filter */
+function filterView(filter) {
+  const lines = Object.entries(filter).map(([name, figure]) => row([name.replaceAll("_", " "), String(figure ?? "–")]));
+  return [table(["Bloom filter", ""], element("tbody", ...lines))];
 }
 
 /** @param {Key} key @param {AbortSignal} signal */
@@ -160,8 +173,9 @@ async function lengthOf(key, command, signal) {
   return Number(/^:(\d+)/.exec(reply?.bytes ?? "")?.[1]);
 }
 
-/** Reads a page of elements, in as many requests as their size needs. @param {Key} key @param {Collection} collection @param {Position} from @param {number} before @param {AbortSignal} signal */
-async function readElements(key, collection, from, before, signal) {
+/** Reads a page of elements, in as many requests as their size needs. @param {Key} key @param {Collection} collection @param {Start[]} starts @param {AbortSignal} signal */
+async function readElements(key, collection, starts, signal) {
+  const { from, before } = starts[starts.length - 1];
   const [length, body, sizes] = [lengthOf(key, collection.length, signal), element("tbody"), [...REQUEST_SIZES]];
   /** @type {Position | null | undefined} */
   let next = from;
@@ -193,6 +207,7 @@ async function readElements(key, collection, from, before, signal) {
   if (shown > 0 && shown < total) note += `Showing ${span}. `;
   // Only the cursor of a hash or a set is sure to know of further elements. An index may point past the end.
   const hasMore = after && (last !== total || ["hash", "set"].includes(key.type));
-  const more = hasMore ? button("Next elements", () => showValue(key, after, last)) : "";
-  return [table(collection.columns, body), element("p", element("small", note), more)];
+  const back = starts.length > 1 ? button("Previous elements", () => showValue(key, starts.slice(0, -1))) : "";
+  const more = hasMore ? button("Next elements", () => showValue(key, [...starts, { from: after, before: last }])) : "";
+  return [table(collection.columns, body), element("p", element("small", note), back, more)];
 }

@@ -10,6 +10,12 @@ const INDENT_LEVELS_MAX = 16;
 /** @type {(count: number, noun: string) => string} */
 const counted = (count, noun) => `${grouped(count)} ${noun}${count === 1 ? "" : "s"}`;
 
+/** Writes a size as the server does, such as `171 B` or `1.2 MB`. @param {number} bytes */
+function sizeOf(bytes) {
+  const power = Math.min(Math.floor(Math.log10(Math.max(bytes, 1)) / 3), 4);
+  return `${(bytes / 1000 ** power).toFixed(power > 0 ? 1 : 0)} ${["B", "kB", "MB", "GB", "TB"][power]}`;
+}
+
 /** @type {(bytes: Bytes, show: (bytes: Bytes) => string) => string} */
 const shortened = (bytes, show) => (bytes.length > CELL_BYTES ? `${show(wholeCharacters(bytes.slice(0, CELL_BYTES)))}…` : show(bytes));
 
