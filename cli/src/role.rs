@@ -97,13 +97,15 @@ pub(crate) fn worker(RoleArgs { flags, launch }: WorkerArgs) -> anyhow::Result<(
 
 /// The sizes of a frontend's caches and queues, each with its setting.
 pub(crate) fn frontend_sizes(config: &tercet_config::Config) -> Vec<(&'static str, usize)> {
-    vec![
+    let mut sizes = vec![
         ("owner-cache-bytes", config.owner_cache_bytes),
         ("collection-memory-bytes", config.collection_memory_bytes),
         ("search-memory-bytes", config.index_bytes_max()),
         ("operation-bytes-max", config.operation_bytes_max),
         ("follower-backlog-bytes", config.follower_backlog_bytes),
-    ]
+    ];
+    sizes.extend((!config.cache_databases.is_empty()).then_some(("cache-maxmemory", config.cache_bytes_max)));
+    sizes
 }
 
 /// The sizes of a worker's cache and queue, each with its setting.

@@ -9,7 +9,7 @@ use tercet_cli::units::age;
 use tercet_coordinator::health::Severity;
 use tercet_coordinator::one_process::{self, Fact};
 use tercet_coordinator::overview::{DataSize, FailureCost, NOT_COUNTED, latency, without_load, worker_state};
-use tercet_coordinator::status::{ClusterStatus, Health, SizeLimitStatus};
+use tercet_coordinator::status::{CacheStatus, ClusterStatus, Health, SizeLimitStatus};
 
 use crate::frontend::{Frontend, FrontendAt};
 use crate::node::{self, Trouble};
@@ -72,6 +72,7 @@ pub(crate) fn render(status: &ClusterStatus) -> String {
         .flat_map(|it| [(it.severity.into_str(), it.to_string()), ("", format!("→ {}", it.remedy))]);
     for (name, value) in head
         .into_iter()
+        .chain(status.cache.as_ref().map(|state| ("cache", cache(state))))
         .chain(shards(status))
         .chain(archive)
         .chain(followers)
@@ -207,6 +208,16 @@ fn keys(status: &ClusterStatus) -> String {
     let Some(size) = DataSize::of(status) else { return NOT_COUNTED.to_owned() };
     let (keys, bytes) = (HumanCount(size.keys), DecimalBytes(size.bytes));
     format!("{keys} ({bytes}){}, as counted a few seconds ago", size.scope())
+}
+
+fn cache(state @ CacheStatus { databases, policy, .. }: &CacheStatus) -> String {
+    let (keys, bytes, bytes_max) =
+        (HumanCount(state.keys), DecimalBytes(state.bytes), DecimalBytes(state.bytes_max));
+    let hits =
+        state.hit_percent().map_or_default(|percent| format!("; {percent:.1} % of the reads were hits"));
+    format!(
+        "database {databases} is only in memory, and in no backup, archive or follower; {keys} keys take {bytes} of {bytes_max}, with {policy}{hits}"
+    )
 }
 
 fn size_limit(SizeLimitStatus { bytes, bytes_max, set_by, policy }: &SizeLimitStatus) -> String {

@@ -67,6 +67,9 @@ impl Database {
     pub const MEDIA_TYPES: Self = Self(Self::CLIENTS_MAX + 8);
     /// The internal database of receipts: the stored replies of writes that may be sent again.
     pub const RECEIPTS: Self = Self(Self::CLIENTS_MAX + 9);
+    /// The internal database of the content types and receipts that belong to the keys of caches. Like those keys, it
+    /// is only in memory.
+    pub const CACHE_RECORDS: Self = Self(Self::CLIENTS_MAX + 254);
     /// The highest database number. It fits PostgreSQL's `smallint`.
     pub const MAX: Self = Self(Self::CLIENTS_MAX + 255);
 

@@ -315,6 +315,8 @@ mutants! {
     LeaseRecordLowered => "lease-record-lowered",
     /// A worker renews a lease on a partition that it has promised to another frontend.
     RenewalPastClaim => "renewal-past-claim",
+    /// A cache answers without a proof although no lease holds.
+    CachePastLease => "cache-past-lease",
     /// Followers hear nothing of a key whose write was uncertain.
     StreamSkipsUncertain => "stream-skips-uncertain",
     /// Followers get further transactions while a key is unknown.

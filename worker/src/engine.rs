@@ -426,10 +426,8 @@ impl Engine {
 
     /// Submits requests under one lock. Each is answered exactly once, through its caller's reply
     /// queue.
-    pub(crate) fn submit(&self, mut arrivals: Vec<Arrival>) {
+    pub(crate) fn submit(&self, arrivals: Vec<Arrival>) {
         if let Some(fence) = &self.fence {
-            // A lease would let the frontend answer reads past the fence.
-            arrivals.iter_mut().for_each(Arrival::ask_for_no_lease);
             fence.expect(arrivals.iter().map(Arrival::ticket));
         }
         if arrivals.iter().any(Arrival::needs_room) {

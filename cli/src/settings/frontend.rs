@@ -140,6 +140,9 @@ fn relations(r: &mut Reader<'_>, c: &Config) {
     if c.read_lease > LEASE_MAX {
         r.problem(format!("`read-lease` must be at most {LEASE_MAX:?}, since a failover waits for it"));
     }
+    if c.cache_databases.last().is_some_and(|last| last.get() >= c.databases) {
+        r.problem("the numbers in `cache-databases` must be below `databases`");
+    }
     if c.hedge_after >= c.replica_timeout {
         r.problem("`hedge-after` must be below `replica-timeout`, or the third replica is never asked");
     }
@@ -260,6 +263,9 @@ mod tests {
             ("debug-commands", "all"),
             ("maxmemory", "14GiB"),
             ("maxmemory-policy", "volatile-ttl"),
+            ("cache-databases", "0"),
+            ("cache-maxmemory", "15MiB"),
+            ("cache-maxmemory-policy", "allkeys-lfu"),
             ("snapshot-dir", "saves"),
             ("archive", "archived"),
             ("replace-original", "0123456789abcdef"),

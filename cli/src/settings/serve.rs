@@ -95,7 +95,6 @@ impl Role for ServeRole {
         "frontends",
         "metrics-listen",
         "postgres-data",
-        "read-lease",
         "readers",
         "sentinel",
         "sentinel-open",

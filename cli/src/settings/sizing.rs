@@ -40,6 +40,9 @@ const OWNER_CACHE_DIVISOR: usize = 3;
 const COLLECTIONS_DIVISOR: usize = 16;
 const ROW_CACHE_DIVISOR: usize = 6;
 
+/// The databases that are caches take one part in this many of a frontend's usable memory.
+const CACHE_DATABASES_DIVISOR: usize = 6;
+
 /// The value of the setting `memory-bytes`: a size, or a share of the available memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MemoryShare {
@@ -191,7 +194,13 @@ pub(super) fn plan_frontend(reader: &Reader<'_>, config: &mut tercet_config::Con
     // There is a backlog for Redis 8, and one for other followers.
     let backlogs = 2 * chooser.choose("follower-backlog-bytes", &mut config.follower_backlog_bytes, chosen);
     let tables = 2 * config.memory.table_bytes + config.memory.script_cache_bytes;
-    let others = work + indexes + backlogs + tables;
+    let cache_databases = match config.cache_databases.is_empty() {
+        true => 0,
+        false => {
+            chooser.choose("cache-maxmemory", &mut config.cache_bytes_max, usable / CACHE_DATABASES_DIVISOR)
+        }
+    };
+    let others = work + indexes + backlogs + tables + cache_databases;
 
     // The caches give way to all other parts, down to a least size. Filters take up to half as much as the owner cache.
     let (least, with_filters) = (usable / 64, |bytes: usize| bytes + bytes / 2);

@@ -1,5 +1,6 @@
 //! `tercet serve` on a PostgreSQL that belongs to somebody else: see docs/serve.md.
 
+mod caches;
 mod cleaners;
 mod copies;
 mod doctor;

@@ -49,6 +49,7 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<ExitCode> {
 
 pub(super) fn backup(client: &mut Client, dir: &Path, selection: &Selection) -> anyhow::Result<Manifest> {
     let _lock = claim(dir)?;
+    client.mention_caches();
     let mut attempt = 1;
     loop {
         match Backup::open(client, dir, selection)?.complete(client) {

@@ -243,6 +243,7 @@ fn count_indexes(client: &mut Client) -> anyhow::Result<Option<usize>> {
 fn copy(client: &mut Client, selection: &Selection, sink: &mut impl Sink) -> anyhow::Result<Exported> {
     let bar = keys_bar(client.total_key_estimate());
     let indexes = if selection.is_partial() { Some(0) } else { count_indexes(client)? };
+    client.mention_caches();
     let mut snapshot = Snapshot::begin(client)?;
     let mut result = Ok(());
     while result.is_ok() && !snapshot.is_done() {

@@ -14,6 +14,8 @@ pub(super) enum FitError {
     Database(u64),
     #[error("a cluster of several shards has only database 0: run `tercet shards 1` first")]
     Sharded,
+    #[error("database {0} is a cache, which saves nothing: take it out of `cache-databases`")]
+    Cache(u64),
     #[error("its name is over 64 KiB")]
     Name,
     #[error("its value is over value-bytes-max, which is {0} bytes")]
@@ -25,6 +27,7 @@ pub(super) enum FitError {
 pub(super) struct Fit {
     pub(super) value_bytes_max: usize,
     databases: u64,
+    caches: Vec<u64>,
     is_sharded: bool,
 }
 
@@ -36,11 +39,15 @@ impl Fit {
         Self {
             value_bytes_max: limit.unwrap_or_else(|_| Config::new(Vec::new()).value_bytes_max),
             is_sharded: cluster.slots().is_sharded(),
+            caches: cluster.caches(),
             databases: cluster.setting("databases").unwrap_or(Database::CLIENTS_MAX.into()),
         }
     }
 
     pub(super) fn check_name(&self, database: u64, key: &[u8]) -> Result<(), FitError> {
+        if self.caches.contains(&database) {
+            return Err(FitError::Cache(database));
+        }
         if database > 0 && self.is_sharded {
             return Err(FitError::Sharded);
         }

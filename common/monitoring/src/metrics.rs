@@ -139,6 +139,13 @@ metrics! {
     EVICTED_KEYS = Counter "tercet_evicted_keys_total" [] "Keys deleted to keep the data within maxmemory.";
     DATASET_BYTES = Gauge "tercet_dataset_bytes" [] "Size of the data as maxmemory counts it; 0 while there is no limit.";
     MAXMEMORY_BYTES = Gauge "tercet_maxmemory_bytes" [] "The limit on the size of the data: maxmemory, or the room in database-bytes-max if that is lower; 0: none.";
+    CACHE_DATABASE_KEYS = Gauge "tercet_cache_database_keys" [] "Keys in the databases that are caches.";
+    CACHE_DATABASE_BYTES = Gauge "tercet_cache_database_bytes" [] "Memory that the databases that are caches take.";
+    CACHE_DATABASE_LIMIT_BYTES = Gauge "tercet_cache_database_limit_bytes" [] "The setting cache-maxmemory; 0 if no database is a cache.";
+    CACHE_DATABASE_READS = Counter "tercet_cache_database_reads_total" ["result"]
+        "Keys that reading commands have looked for in the databases that are caches, by result (hit, miss).";
+    CACHE_DATABASE_REMOVALS = Counter "tercet_cache_database_removals_total" ["reason"]
+        "Keys that the databases that are caches have removed by themselves, by reason (evicted, expired).";
     READ_RESULTS = Counter "tercet_read_results_total" ["result"] "Reads by result (hit, miss).";
 
     // Frontend: replicas.

@@ -14,8 +14,8 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use tercet_commands::EventClasses;
-use tercet_common::WorkerId;
 pub use tercet_common::memory::{Headroom, MemoryLimits, PoolSizes};
+use tercet_common::{Database, WorkerId};
 pub use tercet_maxmemory::eviction::{EvictionOrder, EvictionPolicy};
 pub use tercet_settings::Secret;
 use tercet_settings::address::{self, listen};
@@ -33,7 +33,9 @@ pub use self::outbox::OutboxPlace;
 use self::outbox::{outbox_place, user_name};
 use self::parse::*;
 pub use self::shared::SharedSetting;
-use self::shared::{as_location, as_seconds, as_text, as_yes_no, if_set, never, presence, unordered};
+use self::shared::{
+    as_location, as_numbers, as_seconds, as_text, as_yes_no, if_set, never, presence, unordered,
+};
 
 settings! {
     /// Everything that a frontend needs to know when it starts. [`settings!`] explains the attributes, and the module
@@ -254,6 +256,17 @@ settings! {
             compare = as_text)]
         /// CONFIG SET overrides this value.
         pub eviction_policy: EvictionPolicy,
+        /// The databases that are caches, e.g. `1,2`. Their keys are only in memory, and may vanish at any time
+        #[setting("cache-databases", "N,…", parse = database_numbers, compare = as_numbers)]
+        /// The numbers are in ascending order. A cluster does not keep this setting, so leaving it out makes them durable.
+        pub cache_databases: Vec<Database> = Vec::new(),
+        /// Memory for the keys of all `cache-databases` [default: chosen from `memory-bytes`]
+        #[setting("cache-maxmemory", "SIZE", parse = size, compare = never)]
+        pub cache_bytes_max: usize = 128 * 1024 * 1024,
+        /// Which keys are evicted at `cache-maxmemory`, in Redis's words
+        #[setting("cache-maxmemory-policy", "POLICY", default = "allkeys-lru", parse = EvictionPolicy::from_str,
+            compare = as_text)]
+        pub cache_policy: EvictionPolicy,
 
         /// Where SAVE and BGSAVE write `dump.rdb`
         #[setting("snapshot-dir", "DIR|off", parse = directory_or_off, compare = presence)]
@@ -366,6 +379,15 @@ impl Config {
         Self { workers, ..Self::defaults() }
     }
 
+    /// The length of the read leases that the frontend asks for, or zero. Caches need one even without `read-lease`.
+    pub fn lease_length(&self) -> Duration {
+        if self.read_lease.is_zero() && !self.cache_databases.is_empty() {
+            CACHE_LEASE
+        } else {
+            self.read_lease
+        }
+    }
+
     /// The size of all search indexes, in bytes, above which writes that add to them are refused.
     pub fn index_bytes_max(&self) -> usize {
         self.search_memory_bytes.unwrap_or(self.memory.index_bytes)
@@ -376,6 +398,10 @@ impl Config {
         self.memory.index_margin_bytes.max(self.index_bytes_max() / 4)
     }
 }
+
+/// The length of the lease under which caches answer, unless `read-lease` is set. A takeover after a crash waits this long.
+/// A shorter one would need more renewals, and would lapse if the workers or the database are far away.
+const CACHE_LEASE: Duration = Duration::from_millis(500);
 
 /// Completes the refusal of whatever needs a cluster, if [`Config::has_one_database`] is set.
 pub const NEEDS_A_CLUSTER: &str =

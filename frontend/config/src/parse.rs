@@ -69,6 +69,17 @@ pub(crate) fn databases(text: &str) -> Result<u16, String> {
     number.ok_or_else(|| format!("1 to {}", Database::CLIENTS_MAX))
 }
 
+/// Parses the numbers of distinct databases, and sorts them. An empty text names none.
+pub(crate) fn database_numbers(text: &str) -> Result<Vec<Database>, String> {
+    let number = |text: &str| {
+        let database = text.parse().ok().and_then(Database::new).filter(|database| !database.is_hidden());
+        database.ok_or_else(|| format!("numbers from 0 to {}", Database::CLIENTS_MAX - 1))
+    };
+    let mut databases = if text.is_empty() { Vec::new() } else { list(text, number)? };
+    databases.sort_unstable();
+    Ok(databases)
+}
+
 pub(crate) fn share(text: &str) -> Result<f64, String> {
     text.parse::<f64>()
         .ok()

@@ -81,6 +81,10 @@ pub(crate) fn unordered(items: &[String]) -> String {
     items.join(",")
 }
 
+pub(crate) fn as_numbers<T: Display>(items: &[T]) -> String {
+    Vec::from_iter(items.iter().map(T::to_string)).join(",")
+}
+
 /// Returns the place of the archive without a final slash, which would not make it another archive.
 pub(crate) fn as_location(archive: &Option<Location>) -> String {
     if_set(as_text)(archive).trim_end_matches('/').to_owned()

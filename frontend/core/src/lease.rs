@@ -40,6 +40,8 @@ pub(super) struct Lease {
     log: Option<(PartitionId, Group)>,
     /// The time on `clock` at which the next renewal is due.
     renew_at: Duration,
+    /// Whether reads of durable keys may rely on the lease. Otherwise only the databases that are caches do.
+    pub(super) covers_reads: bool,
 }
 
 impl Lease {
@@ -50,7 +52,14 @@ impl Lease {
         clock: LeaseClock,
         log: Option<(PartitionId, Group)>,
     ) -> Option<Self> {
-        (!length.is_zero()).then_some(Self { holder, length, clock, log, renew_at: Duration::ZERO })
+        (!length.is_zero()).then_some(Self {
+            holder,
+            length,
+            clock,
+            log,
+            renew_at: Duration::ZERO,
+            covers_reads: true,
+        })
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -89,6 +98,20 @@ impl Lease {
     /// has wanted a lease lately.
     pub(super) fn request(&self, now: Duration) -> Option<LeaseRequest> {
         (now < self.renew_at).then_some(LeaseRequest { holder: self.holder, length: self.length })
+    }
+
+    /// Returns the time at which the present grants cease to [cover](Self::covers) a partition, or zero if they never do.
+    pub(super) fn covered_until(
+        &self,
+        id: PartitionId,
+        partition: &Partition,
+        reports: &Reports,
+    ) -> Duration {
+        let ends =
+            partition.group.everyone().into_iter().filter_map(|worker| Some(reports.grant(worker, id)?.1));
+        let lasts_until =
+            |end: &Duration| self.covers(id, partition, reports, end.saturating_sub(Duration::from_nanos(1)));
+        ends.filter(lasts_until).max().unwrap_or_default()
     }
 
     /// Whether the lease proves that no other frontend has taken the partition or the log over.

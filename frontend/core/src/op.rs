@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tercet_common::value::Damaged;
-use tercet_common::{Ballot, Body, Content, Key, Row, UnixMillis, VectorClock, WorkerId};
+use tercet_common::{Ballot, Body, Content, Database, Key, Row, UnixMillis, VectorClock, WorkerId};
 
 /// Why an operation gave no result. An answer is the result or exactly one of these:
 /// `docs/protocol.md#guarantees`.
@@ -57,6 +57,14 @@ pub enum OpError {
     /// which clients look for.
     #[error("You can't write against a read only replica.")]
     ReadOnly,
+    /// A command or a transaction would use both this cache and something durable.
+    #[error(
+        "database {0} is a cache, so a command or transaction cannot use it together with durable data; nothing was done"
+    )]
+    MixesCache(Database),
+    /// A write to a cache does not fit, even after all that the policy allows has been evicted.
+    #[error("command not allowed when the caches would exceed 'cache-maxmemory'")]
+    CacheFull,
 }
 
 /// The cause of [`OpError::Busy`].

@@ -40,7 +40,7 @@ pub struct Tuning {
 
 impl Tuning {
     /// Checks a value against the size limits.
-    pub(super) fn check(&self, content: &Content) -> Result<(), OpError> {
+    pub fn check(&self, content: &Content) -> Result<(), OpError> {
         if content.is_quarantined() {
             return Err(OpError::Damaged);
         }

@@ -139,7 +139,9 @@ impl Core {
                 self.ask_replicas(ReadRequest::new(op, now, &self.tuning));
             }
             // With leases a read is looked up at once, since it may need no round.
-            Op::Read(op) if self.lease.is_some() => self.read_cached(ReadRequest::new(op, now, &self.tuning)),
+            Op::Read(op) if self.reads_under_lease() => {
+                self.read_cached(ReadRequest::new(op, now, &self.tuning))
+            }
             Op::Read(op) => {
                 self.cache.defer(ReadRequest::new(op, now, &self.tuning));
                 self.out.read_index_due = true;

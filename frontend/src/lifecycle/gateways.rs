@@ -207,7 +207,7 @@ impl Instance {
                 let shards = Shards::new(config.slow_timeout.clamp(WAIT_MAX, 2 * WAIT_MAX));
                 Coordinator::sharded(Router { shards, hub: Hub::default(), idle: engine.into() })
             }
-            false => Coordinator::new(engine),
+            false => cluster.add_caches(Coordinator::new(engine)),
         };
         let coordinator = coordinator.with_pools(config.pools);
         let gateway = Arc::new(Gateway::new(config.clone(), coordinator, &TABLE, config.resp_listen.port()));
@@ -254,7 +254,7 @@ impl Instance {
             numbering,
             coordinator.hub().clone(),
         );
-        (cluster.clone(), coordinator.for_shard(Arc::new(ClusterEngine(cluster))))
+        (cluster.clone(), cluster.add_caches(coordinator.for_shard(Arc::new(ClusterEngine(cluster.clone())))))
     }
 
     /// Applies the hand-over state of the previous gateways, and only then starts eviction and the deletion of expired

@@ -18,6 +18,8 @@ use super::{Driver, settings};
 impl Driver {
     /// Acts on the comparison of the gateways' settings, once that has been made.
     pub(super) fn follow_fitness(&mut self) {
+        // A tenure refuses to hide stored keys behind a cache.
+        self.is_stopping |= self.shared.refusal.get().is_some();
         let gateway = self.instance.gateways.resp.clone();
         match gateway.users.kept().fitness() {
             None => {}

@@ -19,7 +19,7 @@ use tonic::Status;
 
 use super::contacts::Contacts;
 use super::relay::uplink::Uplink;
-use super::{Shared, or_never};
+use super::{Shared, or_never, settings};
 
 /// The pause after a failed poll of another frontend. It is multiplied by the number of failures in a row, up to
 /// [`RETRY_MAX`].
@@ -128,7 +128,9 @@ impl Upstream {
         if !self.is_handing_over && self.uplink.is_none() && self.connecting.is_none() {
             let peer = tercet_links::peer(config, address)
                 .map(|peer| peer.in_cluster(report.cluster_identity.map(ClusterIdentity)));
-            self.connecting = Some(async move { Uplink::connect(peer?, keeps_receipts).await }.boxed());
+            let caches = settings::caches_in(report);
+            self.connecting =
+                Some(async move { Uplink::connect(peer?, keeps_receipts, caches).await }.boxed());
         }
     }
 }

@@ -53,6 +53,8 @@ impl Driver {
         settings
             .changed
             .extend((phase == Phase::Active).then(|| terms::passwords(gateway.users.passwords())));
+        let only = self.held.get(&Tenure::ONLY).filter(|_| phase == Phase::Active);
+        settings.changed.extend(only.map(|held| terms::stored(&held.cluster.databases_with_keys())));
         Report {
             name: config.name.clone().unwrap_or_else(|| self.address()),
             address: self.address(),

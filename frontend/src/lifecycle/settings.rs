@@ -3,6 +3,7 @@
 
 use std::sync::LazyLock;
 
+use tercet_common::Database;
 use tercet_config::{Config, KeptValues, SharedSetting};
 use tercet_coordinator::health::frontend_part;
 use tercet_monitoring::symptom::{Name, Symptom};
@@ -23,6 +24,18 @@ pub(super) fn to_wire(config: &Config) -> Settings {
 /// Returns the names and values of the settings in a report.
 pub(super) fn listed_in(report: &Report) -> impl Iterator<Item = (String, String)> {
     report.settings.iter().flat_map(|all| &all.changed).map(|it| (it.name.clone(), it.value.clone()))
+}
+
+/// Returns the databases that are caches at the frontend that has made this report.
+pub(super) fn caches_in(report: &Report) -> Vec<Database> {
+    listed_in(report)
+        .find(|(name, _)| name == "cache-databases")
+        .map_or_default(|(_, text)| databases_in(&text))
+}
+
+/// Parses numbers of databases that are separated by commas.
+pub(super) fn databases_in(text: &str) -> Vec<Database> {
+    text.split(',').filter_map(|number| Database::new(number.parse().ok()?)).collect()
 }
 
 pub(super) fn is_secret(name: &str) -> bool {

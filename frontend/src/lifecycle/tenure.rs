@@ -173,6 +173,7 @@ impl Task {
             () = self.serve(endings) => self.enter(Stage::Released),
             () = cluster.recovered().then(|()| self.gateways.resp.indexes.serve(coordinator)) => {}
             () = cluster.recovered().then(|()| self.gateways.resp.replication().serve(cluster.spool())) => {}
+            () = coordinator.keep_caches() => {}
             () = self.states.closed() => {}
         }
         archive.abort();
@@ -242,9 +243,24 @@ impl Task {
         while self.coordinator.shows_retired() {
             sleep(RETRY).await;
         }
+        self.open_caches().await;
         if self.is_only() {
             self.gateways.load_users().await;
         }
+    }
+
+    /// Opens the shard's caches. If one of them has stored keys, this makes the process end, and never returns.
+    async fn open_caches(&self) {
+        let database = loop {
+            match self.coordinator.open_caches().await {
+                Ok(None) => return,
+                Ok(Some(database)) => break database,
+                Err(_) => sleep(RETRY).await,
+            }
+        };
+        self.shared.refusal.get_or_init(|| super::terms::stored_keys_in_cache(database));
+        self.shared.changed.notify_one();
+        std::future::pending().await
     }
 
     /// Empties the shard's transaction log for good, so that its keys may move to other logs: see

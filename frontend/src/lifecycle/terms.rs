@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tercet_common::UnixMillis;
+use tercet_common::{Database, UnixMillis};
 use tercet_config::{Config, KeptValues, LeftOut};
 use tercet_proto::frontends::{Report, Setting};
 use tercet_tls::Tls;
@@ -20,6 +20,8 @@ use super::settings;
 const NO_PASSWORD: &str = "nopass";
 /// The name of the entry in which the active frontend describes its [`Passwords`].
 const PASSWORDS: &str = "passwords";
+/// The name of the entry in which the active frontend lists the databases that have stored keys.
+const STORED: &str = "stored-databases";
 /// How long a standby's changed `password-file` is not held against it. The active frontend may read the same file later.
 const RELOAD_TIME: Duration = Duration::from_secs(5);
 
@@ -36,6 +38,22 @@ pub(super) fn no_password() -> Setting {
 /// Returns the entry by which the standbys of a cluster judge their `password`.
 pub(super) fn passwords(passwords: Passwords) -> Setting {
     Setting { name: PASSWORDS.to_owned(), value: passwords.describe(fingerprint) }
+}
+
+/// Returns the entry by which standbys judge their `cache-databases`.
+pub(super) fn stored(databases: &[Database]) -> Setting {
+    Setting {
+        name: STORED.to_owned(),
+        value: Vec::from_iter(databases.iter().map(Database::to_string)).join(","),
+    }
+}
+
+/// Returns the refusal of a process that names a database with stored keys as a cache.
+pub(super) fn stored_keys_in_cache(database: Database) -> LeftOut {
+    LeftOut(vec![format!(
+        "database {database} has stored keys, so it cannot become a cache. Name an unused database in \
+         `cache-databases`, or first empty this one with FLUSHDB at a process without that setting"
+    )])
 }
 
 /// Whether the users of the `active` frontend [cover](Passwords::cover) the password of a standby with these `dates`. A
@@ -59,7 +77,8 @@ fn fingerprint(hash: &str) -> String {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Terms {
-    /// The [shared settings](Config::shared_settings) that do not have their default, and perhaps [`NO_PASSWORD`].
+    /// The [shared settings](Config::shared_settings) that do not have their default, and perhaps [`NO_PASSWORD`]
+    /// and [`STORED`].
     settings: KeptValues,
     /// The fingerprints of the authorities whose clients it admits. Only `tercet serve` tells them.
     authorities: BTreeSet<u64>,
@@ -99,6 +118,10 @@ impl Terms {
     /// Decides whether a process with the settings `own` may stand by. `covers_password` says whether the store's users
     /// already do what its `password` asks for, if it has one.
     pub fn judge(&self, own: &Config, covers_password: bool) -> Standing {
+        let stored = self.settings.get(STORED).map_or_default(|text| settings::databases_in(text));
+        if let Some(database) = stored.into_iter().find(|database| own.cache_databases.contains(database)) {
+            return Standing::Refused(stored_keys_in_cache(database));
+        }
         let mut kept = self.settings.clone();
         // The terms say only whether there is such a directory.
         kept.remove("snapshot-dir");
@@ -187,6 +210,18 @@ mod tests {
             assert_eq!(covers_password(&active, &dates(password, read_at), UnixMillis(now)), is_covered);
         }
         assert!(covers_password(&Report::default(), &dates("other", 0), UnixMillis(1)));
+    }
+
+    #[test]
+    fn a_standby_is_refused_if_one_of_its_caches_has_stored_keys() {
+        let [jobs, pages] = [0, 1].map(|number| Database::new(number).unwrap());
+        let own = config(|it| it.cache_databases = vec![pages]);
+        let judge = |databases: &[Database]| {
+            let settings = Some(Settings { changed: vec![stored(databases)] });
+            Terms::of(&Report { settings, ..Report::default() }, None).judge(&own, true)
+        };
+        assert_matches!([judge(&[]), judge(&[jobs])], [Standing::Ready(_), Standing::Ready(_)]);
+        assert_matches!(judge(&[jobs, pages]), Standing::Refused(_));
     }
 
     #[test]

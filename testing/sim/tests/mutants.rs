@@ -175,6 +175,7 @@ const DIRECTED: &[Mutant] = &[
     Mutant::SpoolGapUnnoticed,
     Mutant::ExpireAheadOfSource,
     Mutant::ReadUnfenced,
+    Mutant::CachePastLease,
     Mutant::LifeOutlivesLock,
     Mutant::LossOvertaken,
     Mutant::CopyUnnoticed,

@@ -3,6 +3,9 @@
 //! The replica answers from memory, and no other replica would tell a frontend of a successor. So each such answer waits
 //! for a check of the lock that began after its request arrived. One check serves all requests that wait, and begins at
 //! their arrival, so that it overlaps a read of the table.
+//!
+//! The grant of a read lease is such an answer. So the lease began before any successor got the lock, and a successor
+//! waits it out as a restarted worker does.
 
 use parking_lot::Mutex;
 use tercet_common::mutants::{self, Mutant};

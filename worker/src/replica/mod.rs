@@ -213,13 +213,6 @@ impl Arrival {
         self
     }
 
-    /// Drops the request for a read lease from a read-index check.
-    pub fn ask_for_no_lease(&mut self) {
-        if let Body::Request(ReplicaRequest::Promises { lease, .. }) = &mut self.body {
-            *lease = None;
-        }
-    }
-
     /// Whether its outcome depends on the [room on the disk](Replica::set_room).
     pub fn needs_room(&self) -> bool {
         self.cargo.is_some()

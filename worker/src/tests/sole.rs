@@ -170,12 +170,12 @@ async fn loss(life: &Life) -> Option<String> {
         .map(|symptom| symptom.cause)
 }
 
+const END_HOLDER: &str = "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE locktype = 'advisory' \
+     AND mode = 'ExclusiveLock' AND database = (SELECT oid FROM pg_database WHERE datname = current_database())";
 const CHECK: ReplicaRequest = ReplicaRequest::Promises { since: 0, lease: None };
 
 #[tokio::test]
 async fn a_standby_takes_over_when_the_holders_connection_ends() {
-    const END_HOLDER: &str = "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE locktype = 'advisory' \
-         AND mode = 'ExclusiveLock' AND database = (SELECT oid FROM pg_database WHERE datname = current_database())";
     let database = TestPostgres::shared().create_database();
     let (mut first, mut second) = (Process::new(&database), Process::new(&database));
     let life = first.live().await;
@@ -262,18 +262,29 @@ async fn an_idle_holder_keeps_the_lock_with_few_statements() {
 }
 
 #[tokio::test]
-async fn no_read_lease_is_granted() {
-    let mut process = Process::new(&TestPostgres::shared().create_database());
-    let life = process.live().await;
+async fn a_successor_waits_a_read_lease_out() {
+    const LENGTH: Duration = Duration::from_secs(2);
+    let database = TestPostgres::shared().create_database();
+    let (mut first, mut second) = (Process::new(&database), Process::new(&database));
+    let life = first.live().await;
     let mut exchange = Exchange::open(&life.worker).await;
-    let lease = Some(LeaseRequest { holder: Incarnation(1), length: Duration::from_millis(100) });
-    for seq in 1..4 {
+    let lease = Some(LeaseRequest { holder: Incarnation(1), length: LENGTH });
+    // The lease is granted only once its length is on record.
+    let asked_at = loop {
+        let asked_at = std::time::Instant::now();
         let reply = exchange.ask(ReplicaRequest::Promises { since: 0, lease }).await;
-        assert!(matches!(&reply, ReplicaReply::Promises(told) if told.lease.is_zero()));
-        // An ordinary worker records the lease's length meanwhile, and grants the next request.
-        let prepare = ReplicaRequest::Prepare { partition: key("k").partition(), promise: promise(seq) };
-        exchange.ask(prepare).await;
-    }
+        if matches!(&reply, ReplicaReply::Promises(told) if told.lease == LENGTH) {
+            break asked_at;
+        }
+    };
+
+    sql(&database, END_HOLDER).await;
+    let successor = second.live().await;
+    let renewal = exchange.ask(ReplicaRequest::Promises { since: 0, lease }).await;
+    assert_eq!(renewal, refused(Refusal::Unavailable));
+    let prepare = ReplicaRequest::Prepare { partition: key("k").partition(), promise: promise(1) };
+    let reply = Exchange::open(&successor.worker).await.ask(prepare).await;
+    assert!(!matches!(reply, ReplicaReply::Refused(_)) && asked_at.elapsed() >= LENGTH, "{reply:?}");
 }
 
 #[tokio::test]

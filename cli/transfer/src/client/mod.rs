@@ -28,6 +28,13 @@ pub(crate) use self::url::{host, is_url, join};
 const RETRY_FOR: Duration = Duration::from_mins(1);
 const PAUSES: BackoffPolicy = BackoffPolicy::new(Duration::from_millis(20), Duration::from_secs(2), 0.0);
 const SCAN_COUNT: usize = 1000;
+/// The field of INFO that names the databases that are caches.
+const CACHES_FIELD: &str = "tercet_cache_databases";
+
+/// Parses a value of the setting `cache-databases`.
+fn cache_numbers(text: Option<String>) -> Vec<u64> {
+    text.unwrap_or_default().split(',').filter_map(|number| number.parse().ok()).collect()
+}
 
 #[derive(Default)]
 pub(crate) struct Client {
@@ -249,14 +256,32 @@ impl Client {
         Ok(self.info("replication")?.get("tercet_role").is_none_or(|role| role == "primary"))
     }
 
-    /// The databases that may hold keys.
+    /// The databases that are caches. None is named if the server is no Tercet, or the user may not ask.
+    pub(crate) fn caches(&mut self) -> Vec<u64> {
+        match self.info("server") {
+            Ok(mut server) => cache_numbers(server.remove(CACHES_FIELD)),
+            Err(_) => cache_numbers(self.setting("cache-databases").ok()),
+        }
+    }
+
+    /// Says that the server's caches are left out of a copy, if it has any.
+    pub(crate) fn mention_caches(&mut self) {
+        for database in self.caches() {
+            eprintln!("database {database} is a cache, so its keys are left out");
+        }
+    }
+
+    /// The databases that may hold keys, except for caches.
     pub(crate) fn databases(&mut self) -> anyhow::Result<Vec<u64>> {
-        if self.info("server")?.contains_key(shards::INFO_FIELD) {
-            return Ok(vec![0]);
+        let mut server = self.info("server")?;
+        let caches = cache_numbers(server.remove(CACHES_FIELD));
+        let durable = |count: u64| Vec::from_iter((0..count).filter(|database| !caches.contains(database)));
+        if server.contains_key(shards::INFO_FIELD) {
+            return Ok(durable(1));
         }
         // Tercet's INFO leaves the keyspace out when counting takes too long.
         if self.is_tercet()? {
-            return Ok((0..self.setting("databases")?).collect());
+            return Ok(durable(self.setting("databases")?));
         }
         Ok(self.info("keyspace")?.keys().filter_map(|name| name.strip_prefix("db")?.parse().ok()).collect())
     }

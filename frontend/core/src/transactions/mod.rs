@@ -438,7 +438,7 @@ impl Transactions {
     fn tick(&mut self, cores: &mut impl Cores) {
         cores.with(self.partition, |core| {
             self.clock.tick(core.overtime(self.partition));
-            self.uses_leases = core.lease.is_some();
+            self.uses_leases = core.reads_under_lease();
         });
         for id in self.locks.late(self.clock.now()) {
             if let Some(error) = self.locks.check_deadline(cores, &self.entries, id, &self.clock) {

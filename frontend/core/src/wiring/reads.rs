@@ -32,6 +32,26 @@ impl Core {
         self.lease = Lease::new(self.me, length, clock, log);
     }
 
+    /// Keeps this core's reads from relying on its leases, which then serve only the caller of [`Self::renew_lease`].
+    pub fn read_without_leases(&mut self) {
+        self.lease.iter_mut().for_each(|lease| lease.covers_reads = false);
+    }
+
+    pub(crate) fn reads_under_lease(&self) -> bool {
+        self.lease.as_ref().is_some_and(|lease| lease.covers_reads)
+    }
+
+    /// Renews the lease if that is due. Returns the time on the lease's clock until which the grants so far cover this
+    /// partition, or zero. That time holds only until the next [`Self::reconfigure`] or [`Self::stop_leases`].
+    pub fn renew_lease(&mut self, id: PartitionId) -> Duration {
+        let Some(lease) = &mut self.lease else { return Duration::ZERO };
+        let end = lease.covered_until(id, &self.partitions[id], self.read_index.reports());
+        if lease.renews(lease.now()) {
+            self.ask_promises(&self.workers.available(), None);
+        }
+        end
+    }
+
     /// Stops using leases for good. Returns the request that gives them back, which may go to the workers
     /// once all cores of this incarnation have stopped.
     pub fn stop_leases(&mut self) -> Option<ReplicaRequest> {
@@ -51,7 +71,7 @@ impl Core {
     /// Whether a lease covers a read in this partition, like [`Self::is_leased`]. Call it after the read has
     /// taken its value. It also renews the lease if that is due, and counts the result for the metrics.
     pub(crate) fn read_under_lease(&mut self, id: PartitionId) -> bool {
-        let Some(lease) = &mut self.lease else { return false };
+        let Some(lease) = self.lease.as_mut().filter(|lease| lease.covers_reads) else { return false };
         let now = lease.now();
         let is_leased = lease.covers(id, &self.partitions[id], self.read_index.reports(), now);
         if lease.renews(now) {
@@ -128,7 +148,7 @@ impl Core {
         }
         self.read_index.add_read(read);
         // Without leases, the caller is beginning a round or has asked for one.
-        self.out.read_index_due |= self.lease.is_some();
+        self.out.read_index_due |= self.reads_under_lease();
     }
 
     /// Asks available workers for the promises that they have raised since their last reports, and for a lease if

@@ -55,7 +55,7 @@ impl Coordinator {
         } else {
             value_detail
         };
-        let (responder, answer) = Answer::channel(self.engine.progress.begin(&[key.database()]));
+        let (responder, answer) = Answer::channel(self.engine.waiting(&[key.database()]));
         let reads = if hook.saves_old_value(&key) { ValueDetail::Whole } else { value_detail };
         let mut update = Box::new(Announced {
             key: key.clone(),

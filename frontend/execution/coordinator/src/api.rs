@@ -6,6 +6,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -160,6 +161,8 @@ struct Shared {
     ahead: ReadAhead,
     waiters: Waiters,
     shards: Option<Arc<Shards>>,
+    /// The number of shards whose caches are open, and divide the limit among them.
+    open_cache_engines: Arc<AtomicUsize>,
 }
 
 impl Coordinator {
@@ -205,6 +208,10 @@ impl Coordinator {
 
     pub fn pools(&self) -> &Pools {
         &self.shared.pools
+    }
+
+    pub(crate) fn open_cache_engines(&self) -> &Arc<AtomicUsize> {
+        &self.shared.open_cache_engines
     }
 
     pub fn snapshots(&self) -> &Snapshots {
@@ -263,15 +270,7 @@ impl Coordinator {
     }
 
     pub fn with_exclusive(&self, exclusive: Option<Exclusive>) -> Self {
-        let Renumbered { stored, numbering, locks, progress, .. } = &*self.engine;
-        let engine = Renumbered {
-            stored: stored.clone(),
-            numbering: numbering.clone(),
-            locks: locks.clone(),
-            progress: progress.clone(),
-            exclusive,
-        };
-        Self { engine: Arc::new(engine), ..self.clone() }
+        Self { engine: Arc::new(self.engine.with_exclusive(exclusive)), ..self.clone() }
     }
 
     pub fn exclusive(&self) -> Option<&Exclusive> {
@@ -316,7 +315,7 @@ impl Coordinator {
     }
 
     fn submit_read(&self, key: Key, level: ReadLevel, whole: bool) -> Answer<Option<Found>> {
-        let (responder, answer) = Answer::channel(self.engine.progress.begin(&[key.database()]));
+        let (responder, answer) = Answer::channel(self.engine.waiting(&[key.database()]));
         tercet_proto::trace::uses(&key);
         self.engine.share(&[key.database()], move |engine, shares| match shares {
             Ok(shares) => {
@@ -445,6 +444,7 @@ impl Coordinator {
         Arc::ptr_eq(&self.engine.stored.operations, &other.engine.stored.operations)
     }
 
+    /// Counts the durable keys of each database. [`Self::count_cache`] counts those of a cache.
     pub async fn count(&self, accuracy: Accuracy) -> Result<KeyCounts, OpError> {
         self.engine.count(accuracy).await
     }
@@ -475,7 +475,8 @@ impl Coordinator {
     }
 
     pub fn status(&self) -> ClusterStatus {
-        self.engine.stored.admin.status()
+        let cache = self.engine.cache.as_ref().map(|cache| cache.status());
+        ClusterStatus { cache, ..self.engine.stored.admin.status() }
     }
 }
 

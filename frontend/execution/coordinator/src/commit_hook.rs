@@ -70,15 +70,21 @@ impl CommitHook {
     ) {
         let announcement = &mut self.announcement;
         announcement.changed.clear();
+        // No write has keys of both kinds. Those of a cache are not stored, so only clients hear of them.
+        let is_of_cache =
+            effects.clone().next().is_some_and(|it| announcement.hub().is_cache(it.key.database()));
         for Effect { key, before, after, alerts_watchers, .. } in effects.clone() {
             match before.filter(|_| !alerts_watchers) {
                 Some(before) => announcement.hub().watches().carry_over(key, before.ballot),
                 None => announcement.hub().watches().written(key),
             }
             announcement.changed.push(key.clone());
-            if let Some(after) = after {
+            if let Some(after) = after.filter(|_| !is_of_cache) {
                 announcement.resizes(key, before, after);
             }
+        }
+        if is_of_cache {
+            return;
         }
         let changes = effects.filter_map(|Effect { key, before, after, edits, .. }| {
             Some(Change { key, before, after: after?, edits })

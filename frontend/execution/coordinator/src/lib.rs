@@ -7,6 +7,7 @@
 
 pub mod announced;
 pub mod api;
+pub mod cache;
 mod commit_hook;
 pub mod databases;
 pub mod document;

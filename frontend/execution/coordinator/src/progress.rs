@@ -14,7 +14,7 @@ pub struct Progress(Arc<AtomicBool>);
 /// Marks an operation as unanswered in its shard's [`Progress`] for as long as it lives. The default value is
 /// not tracked.
 #[derive(Default)]
-pub(super) struct Waiting(Option<Arc<AtomicBool>>);
+pub(crate) struct Waiting(Option<Arc<AtomicBool>>);
 
 impl Progress {
     /// Registers an operation on these databases as waiting. One that uses only Tercet's hidden databases is

@@ -12,6 +12,7 @@ use tercet_monitoring::jobs::JobStatus;
 pub use tercet_monitoring::status::{ArchiveStatus, Health, RefusedWorker};
 use tercet_monitoring::symptom::Symptom;
 
+pub use crate::cache::CacheStatus;
 use crate::health::Condition;
 use crate::replication::ReplicationStatus;
 
@@ -43,6 +44,9 @@ pub struct ClusterStatus {
     /// The limit on the size of the data, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_limit: Option<SizeLimitStatus>,
+    /// The state of the databases that are caches, if there are any. No other count or size includes their keys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cache: Option<CacheStatus>,
     pub workers: Vec<WorkerStatus>,
     #[serde(default)]
     pub refused_workers: Vec<RefusedWorker>,

@@ -20,7 +20,7 @@ use hashbrown::{DefaultHashBuilder, HashSet, HashTable};
 use smallvec::SmallVec;
 use tercet_changes::is_followed;
 use tercet_commands::Notice;
-use tercet_common::{Key, Row, UnixMillis};
+use tercet_common::{Database, Key, Row, UnixMillis};
 pub use tercet_core::op::{CommitError, Need, Versions};
 pub use tercet_core::transactions::{Committed, KeyChange, Order};
 use tercet_hub::{Hub, Unblocked};
@@ -265,6 +265,16 @@ impl Transaction {
 
     pub(super) fn renaming(&mut self) -> Result<&mut Renaming, OpError> {
         self.renaming.as_deref_mut().ok_or(OpError::Busy(Busy::Database))
+    }
+
+    /// Fails if a client's transaction that is about to flush or swap this cache holds a durable key.
+    pub(super) fn check_unmixed(&self, cache: Database) -> Result<(), OpError> {
+        let is_durable = |key: &Key| !self.hub().is_cache(key.database());
+        if !self.is_upkeep && self.keys().iter().any(is_durable) {
+            Err(OpError::MixesCache(cache))
+        } else {
+            Ok(())
+        }
     }
 
     /// Renames the transaction's keys, as after a swap of databases. They keep their positions.
@@ -541,7 +551,7 @@ impl Coordinator {
             }
         };
         let (engine, databases) = (self.engine.clone(), databases_of(&names));
-        let waiting = engine.progress.begin(&databases);
+        let waiting = engine.waiting(&databases);
         let begun = match engine.try_share(&databases) {
             Some(shares) => Either::Left(ready(Ok(Ok((shares, engine.begin(names, need, intent)))))),
             None => {

@@ -101,8 +101,10 @@ impl Announcement {
         if !is_committed {
             return;
         }
-        self.hub.size_limit().grow(self.growth);
-        self.hub.replication_offset().count_changes(self.changed.len());
+        if !self.changed.first().is_some_and(|key| self.hub.is_cache(key.database())) {
+            self.hub.size_limit().grow(self.growth);
+            self.hub.replication_offset().count_changes(self.changed.len());
+        }
 
         // A subscriber that reacts to an event must not find the old value in its cache.
         let own = self.unblocked.first().map_or(self.changed.len(), |first| first.changed_before);

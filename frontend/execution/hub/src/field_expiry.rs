@@ -5,6 +5,7 @@
 //! field while clients may be waiting for an event or an invalidation.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
@@ -12,7 +13,7 @@ use tercet_common::{Key, UnixMillis};
 use tokio::sync::Notify;
 
 #[derive(Default)]
-pub struct FieldExpirySchedule(Mutex<Schedule>, Notify);
+pub struct FieldExpirySchedule(Mutex<Schedule>, Notify, AtomicBool);
 
 #[derive(Default)]
 struct Schedule {
@@ -44,6 +45,16 @@ impl FieldExpirySchedule {
         schedule.by_key.insert(key.clone(), end);
         schedule.by_time.insert((end, key));
         true
+    }
+
+    /// Records that a hash outside the caches is about to be scheduled.
+    pub(crate) fn note_durable(&self) {
+        self.2.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether any hash outside the caches has been scheduled. A successor has to look only for those.
+    pub fn has_had_durable(&self) -> bool {
+        self.2.load(Ordering::Relaxed)
     }
 
     pub fn is_empty(&self) -> bool {

@@ -10,6 +10,7 @@
 
 mod announcement;
 pub mod backpressure;
+pub mod caches;
 pub mod disks;
 pub mod field_expiry;
 pub mod ledger;
@@ -66,6 +67,7 @@ struct Shared {
     tracking: Tracking,
     monitors: Monitors,
     usage: UsageTable,
+    caches: OnceLock<caches::Caches>,
     size_limit: SizeLimit,
     disks: Disks,
     raw_strings: RawStrings,
@@ -316,7 +318,7 @@ impl Server for Hub {
 
     fn touch(&self, key: &Key, lookup: Lookup, now: UnixMillis) {
         if self.is_access(lookup) {
-            self.shared.usage.touch(key, now);
+            self.usage_table_of(key).touch(key, now);
         }
     }
 
@@ -325,18 +327,24 @@ impl Server for Hub {
             || self.changes().has_followers()
             || self.event_classes().selects(Event::FIELDS_EXPIRED);
         let due = if is_awaited { Some(next) } else { last };
-        if due.is_some_and(|due| !self.field_expiry_schedule().note(key, due, self.memory().table_bytes)) {
+        let is_durable = !self.is_cache(key.database());
+        if due.is_some() && is_durable {
+            self.field_expiry_schedule().note_durable();
+        }
+        // The keys of a cache must not take all room from durable ones.
+        let bytes_max = self.memory().table_bytes / if is_durable { 1 } else { 2 };
+        if due.is_some_and(|due| !self.field_expiry_schedule().note(key, due, bytes_max)) {
             // The expiry will go unnoticed, so nobody may cache the hash.
             self.tracking().invalidate(std::slice::from_ref(key), None);
         }
     }
 
     fn usage(&self, key: &Key, now: UnixMillis) -> Usage {
-        self.shared.usage.get(key, now)
+        self.usage_table_of(key).get(key, now)
     }
 
     fn set_usage(&self, key: &Key, usage: Usage, now: UnixMillis) {
-        self.shared.usage.set(key, usage, now);
+        self.usage_table_of(key).set(key, usage, now);
     }
 
     fn is_raw(&self, key: &Key) -> bool {

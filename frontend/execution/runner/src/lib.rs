@@ -7,6 +7,7 @@
 //! ```text
 //! read        one key that is only read     read ─▶ function ─▶ reply
 //! overwrite   one key that is overwritten   function ─▶ put ─▶ reply
+//! cached      either of these in a cache    function ─▶ reply
 //! atomic      anything else                 lock ─▶ function ─▶ commit ─▶ reply
 //! squash      neighbours in a pipeline      one read or one transaction for all of them
 //! blocking    a call that may wait          a transaction of its own, or the one that gives it something
@@ -15,6 +16,7 @@
 pub mod atomic;
 pub mod batch;
 pub mod blocking;
+mod cached;
 pub mod draft;
 mod meter;
 mod offload;

@@ -26,7 +26,7 @@ pub(super) fn start(coordinator: &Coordinator, mut call: Call) -> Pending {
 }
 
 /// Runs a call on its only key, and returns the change with the reply.
-fn run(
+pub(super) fn run(
     call: &mut Call,
     row: Option<&Row>,
     now: UnixMillis,

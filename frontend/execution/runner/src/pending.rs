@@ -93,6 +93,7 @@ impl Failure {
             }
             Self::Op(error @ OpError::Uncertain) => ("UNCERTAIN", error),
             Self::Op(error @ OpError::ReadOnly) => ("READONLY", error),
+            Self::Op(error @ OpError::CacheFull) => ("OOM", error),
             Self::Op(error @ OpError::Busy(_)) => ("BUSY", error),
             Self::Op(error @ (OpError::ReadUnavailable | OpError::Abstained)) => ("CLUSTERDOWN", error),
             Self::Op(error @ OpError::Loading(_)) => ("LOADING", error),
@@ -100,7 +101,8 @@ impl Failure {
                 error @ (OpError::ValueTooLarge { .. }
                 | OpError::TooManyElements { .. }
                 | OpError::Damaged
-                | OpError::OtherShard),
+                | OpError::OtherShard
+                | OpError::MixesCache(_)),
             ) => ("ERR", error),
         };
         Cow::Owned(format!("{prefix} {error}"))

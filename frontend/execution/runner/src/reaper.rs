@@ -34,7 +34,9 @@ async fn keep_reaping(coordinator: &Coordinator) {
     loop {
         coordinator.hub().field_expiry_schedule().until_used().await;
         sleep(REAP_INTERVAL).await;
-        if !is_marked && !coordinator.is_read_only() && !coordinator.hub().field_expiry_schedule().is_empty()
+        if !is_marked
+            && !coordinator.is_read_only()
+            && coordinator.hub().field_expiry_schedule().has_had_durable()
         {
             is_marked = coordinator.set(names::field_expiry(), Content::string("", None)).await.is_ok();
         }

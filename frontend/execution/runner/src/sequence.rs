@@ -4,6 +4,7 @@
 //! A command executes as soon as the one before it has executed, which is usually at once. While it
 //! has to wait, its keys are fetched, so a pipeline's misses overlap.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
@@ -23,7 +24,7 @@ use super::program::Program;
 use super::receipts::Output;
 use super::squash::transactions::Squash;
 use super::squash::{Group, Kind, SizeLimits, reads};
-use super::{Failure, Pending, check_key_count, meter, overwrite, read};
+use super::{Failure, Pending, cached, check_key_count, meter, overwrite, read};
 
 /// The execution time above which a command that had to wait for its predecessor yields afterwards, so that
 /// other clients get their turn.
@@ -199,6 +200,18 @@ impl Sequence {
             && call.keys.iter().all(|used| used.access == Access::Read);
         let executed = self.executor(coordinator).call(call);
         Ok(self.enqueue(coordinator, keys, only_reads, executed))
+    }
+
+    /// Runs a call on one key of a cache at once, if nothing has to be waited for. Otherwise it returns the call, which
+    /// the caller has to start or gather. The call must name all its keys in advance.
+    pub fn try_in_cache(&mut self, coordinator: &Coordinator, call: Call) -> ControlFlow<Pending, Call> {
+        let is_simple = matches!(&call.keys[..], [used] if coordinator.is_cache(used.key.database()))
+            && !call.is_slow
+            && self.id.is_none();
+        match is_simple && !self.has_gathered() && !self.must_wait() {
+            true => cached::run(coordinator, call),
+            false => ControlFlow::Continue(call),
+        }
     }
 
     fn route_of(&mut self, coordinator: &Coordinator, call: &Call) -> Route {

@@ -11,7 +11,7 @@ use blake3::Hasher;
 use bytes::Bytes;
 use tercet_commands::Reply;
 use tercet_common::memory::Headroom;
-use tercet_common::{Content, Key, Row, UnixMillis};
+use tercet_common::{Content, Database, Key, Row, UnixMillis};
 use tercet_coordinator::api::data_of;
 use tercet_coordinator::receipts::{CommandId, KEY_REUSED, LIFETIME_MS};
 use tercet_coordinator::{Change, loaded};
@@ -71,6 +71,11 @@ impl Idempotency {
     pub(super) async fn id(self, caller: &Caller, nth: usize, key: &Key) -> Result<CommandId, Problem> {
         let (id, fingerprint) =
             (self.id.wrapping_add(nth as u128), Bytes::from(self.fingerprint.to_be_bytes().to_vec()));
+        if caller.app.gateway.is_cache(key.database()) {
+            // The receipt lives as the write does: in memory, and perhaps not for long.
+            let name = names::receipts_in(key.partition(), id).within(Database::CACHE_RECORDS);
+            return Ok(CommandId::request(name, fingerprint));
+        }
         let unsharded = CommandId::request(names::receipts(id), fingerprint.clone());
         if !caller.app.gateway.failover.was_resharded() {
             return Ok(unsharded);

@@ -155,6 +155,7 @@ impl App {
     fn database(&self, target: &Uri) -> Result<Database, Problem> {
         match path::database_of(target, self.coordinator.databases())? {
             database if database == Database::ZERO || self.coordinator.shards().is_none() => Ok(database),
+            database if self.coordinator.is_cache(database) => Ok(database),
             _ => Err(Problem::bad_request("a cluster of several shards has only `db` 0")),
         }
     }

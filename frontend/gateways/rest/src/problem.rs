@@ -336,6 +336,7 @@ impl Problem {
             ("OOM" | "EXECABORT", reason)
                 if [
                     "'maxmemory'",
+                    "'cache-maxmemory'",
                     "'search-memory-bytes'",
                     "'disk-reserve-bytes'",
                     "'database-bytes-max'",
@@ -385,6 +386,8 @@ impl From<OpError> for Problem {
             OpError::Busy(_) | OpError::OtherShard => Kind::Busy,
             OpError::ReadUnavailable | OpError::Abstained => Kind::ReadUnavailable,
             OpError::ReadOnly => Kind::ReadOnly,
+            OpError::MixesCache(_) => Kind::BadRequest,
+            OpError::CacheFull => Kind::Full,
             OpError::Damaged => Kind::Damaged,
             OpError::Loading(_) => Kind::Loading,
             OpError::ValueTooLarge { .. } | OpError::TooManyElements { .. } => Kind::ValueTooLarge,

@@ -112,13 +112,16 @@ impl Scripting {
     }
 
     /// Finds the code that `word` gives or names. The text of a script has to be passed to [`Self::keep`] afterwards.
-    pub async fn find(&self, source: CodeSource, word: &Bytes) -> Result<Code, Failure> {
+    ///
+    /// A script that is named by its SHA-1 becomes permanent if the caller `may_store` it.
+    pub async fn find(&self, source: CodeSource, word: &Bytes, may_store: bool) -> Result<Code, Failure> {
         Ok(match source {
             CodeSource::Text => Code::Script(self.scripts.add(word.clone(), false).await?),
             CodeSource::Sha => {
                 let script = match self.coordinator.shards() {
+                    _ if !may_store && let Some(stored) = self.scripts.cached_as(word) => Some(stored),
                     Some(shards) => self.scripts.find_fetched(word, shards).await?,
-                    None => self.scripts.find(word).await?,
+                    None => self.scripts.look_up(word, may_store).await?,
                 };
                 Code::Script(
                     script.ok_or(CommandError::text("NOSCRIPT No matching script. Please use EVAL."))?,

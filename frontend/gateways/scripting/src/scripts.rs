@@ -185,6 +185,11 @@ impl Scripts {
 
     /// Finds a script by its SHA-1, in upper or lower case. A client relies on it, so it becomes permanent if it may.
     pub async fn find(&self, sha: &[u8]) -> Result<Option<Arc<Stored>>, Failure> {
+        self.look_up(sha, true).await
+    }
+
+    /// Finds a script like [`Self::find`], but writes nothing unless it `may_store` the script.
+    pub(crate) async fn look_up(&self, sha: &[u8], may_store: bool) -> Result<Option<Arc<Stored>>, Failure> {
         if sha.len() != SHA_DIGITS {
             return Ok(None);
         }
@@ -201,7 +206,7 @@ impl Scripts {
                 self.remember(script, true, row.content.expires_at().is_none())
             }
         };
-        if !stored.is_permanent() && !self.is_full() {
+        if may_store && !stored.is_permanent() && !self.is_full() {
             self.store(&stored.script, true).await?;
             stored.is_permanent.store(true, Ordering::Relaxed);
         }

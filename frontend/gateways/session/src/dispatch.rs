@@ -7,6 +7,7 @@
 mod stages;
 mod stall;
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -455,6 +456,12 @@ impl Dispatcher {
                     (disposition, restart) = (Disposition::Waited, again);
                     return Ok(Pending::later(pending.inspect(move |_| drop(memory))));
                 }
+                if is_squashable(entry) {
+                    match self.session.sequence.try_in_cache(coordinator, call) {
+                        ControlFlow::Break(pending) => return Ok(pending),
+                        ControlFlow::Continue(unstarted) => call = unstarted,
+                    }
+                }
                 match may_gather {
                     true => {
                         self.session.sequence.gather(coordinator, call, weight, size_limits(&self.gateway))
@@ -606,9 +613,12 @@ impl Dispatcher {
     }
 
     /// Whether the delay of a command with this many keys steers the scheduler. Commands over all keys, such as SCAN, take
-    /// long by themselves.
+    /// long by themselves, and those of a cache are quick however busy the workers are.
     fn is_interactive(&self, entry: &Entry, keys: usize, started_at: Instant) -> bool {
-        uses_data(entry) && (keys > 0 || !entry.is_data()) && self.turns.is_interactive(started_at)
+        uses_data(entry)
+            && !self.session.is_in_cache()
+            && (keys > 0 || !entry.is_data())
+            && self.turns.is_interactive(started_at)
     }
 
     fn count(&self, call: &Call, reply: &Reply, took: Duration) {

@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tercet_admission::{Admission, Budgets, Stall};
-use tercet_common::UnixMillis;
+use tercet_common::{Database, UnixMillis};
 use tercet_config::Config;
 use tercet_coordinator::Coordinator;
 use tercet_coordinator::status::ClusterStatus;
 use tercet_followers::{Site, Source};
 use tercet_hub::Hub;
+use tercet_hub::caches::CacheDatabases;
 use tercet_indexes::Indexes;
 use tercet_proto::frontends::PublishRequest;
 use tercet_scripting::Scripting;
@@ -88,6 +89,7 @@ impl Gateway {
         port: u16,
     ) -> Self {
         coordinator.hub().limit_memory(&config.memory);
+        coordinator.hub().declare_caches(&CacheDatabases::new(&config.cache_databases), config.cache_policy);
         if coordinator.shards().is_some() {
             coordinator.hub().channels().expect_arrivals();
         }
@@ -125,6 +127,12 @@ impl Gateway {
 
     pub fn hub(&self) -> &Hub {
         self.coordinator.hub()
+    }
+
+    /// Whether the database that clients know by this number is a cache, whose keys are only in memory.
+    #[inline]
+    pub fn is_cache(&self, database: Database) -> bool {
+        self.hub().is_cache(database)
     }
 
     #[inline]

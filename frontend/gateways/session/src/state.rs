@@ -11,6 +11,7 @@ use tercet_commands::{CommandError, DatabaseOperation, Flag, Property};
 use tercet_common::{Database, Key};
 use tercet_coordinator::OpError;
 use tercet_hub::Caller;
+use tercet_hub::caches::CacheDatabases;
 use tercet_messaging::inbox::{Push, Viewer};
 use tercet_messaging::tracking::Mode;
 use tercet_runner::{Failure, Sequence};
@@ -122,12 +123,14 @@ pub struct Session {
     pub interrupted: Option<Interrupted>,
     /// The state of the blocking command that is running, if there is one.
     pub blocked: Option<Blocked>,
+    pub(crate) caches: CacheDatabases,
     version: Version,
 }
 
 impl Session {
     pub fn new(client: Arc<Client>, gateway: &Gateway) -> Self {
         let mut session = Self::of(client, gateway.users.default_account().clone(), false);
+        session.caches = gateway.hub().cache_databases().clone();
         session.log_out(gateway);
         session
     }
@@ -155,6 +158,7 @@ impl Session {
             follower: None,
             interrupted: None,
             blocked: None,
+            caches: CacheDatabases::NONE,
             version: Version::default(),
         }
     }
@@ -184,6 +188,7 @@ impl Session {
             version: self.version,
             tracking: self.tracking,
             caching: self.caching,
+            caches: self.caches.clone(),
             ..Self::of(self.client.clone(), self.account.clone(), self.authenticated)
         }
     }
@@ -336,6 +341,12 @@ impl Session {
 
     pub fn database(&self) -> Database {
         Database::new(self.client.database.load(Ordering::Relaxed)).unwrap_or_default()
+    }
+
+    /// Whether the client's next command runs in a cache. A transaction that selects a database counts as durable.
+    #[inline]
+    pub fn is_in_cache(&self) -> bool {
+        self.caches.has(self.database()) && self.multi.as_ref().is_none_or(|queue| queue.database.is_none())
     }
 
     pub fn select(&mut self, database: Database) {

@@ -26,6 +26,7 @@ use tercet_archive::shipper::Shipper;
 use tercet_common::{Incarnation, PARTITIONS};
 use tercet_config::Config;
 use tercet_coordinator::Coordinator;
+use tercet_coordinator::cache::{CacheDatabases, CacheSettings};
 use tercet_coordinator::databases::numbering::CurrentNumbering;
 use tercet_hub::Hub;
 use tercet_hub::backpressure::Backlog;
@@ -133,6 +134,17 @@ impl Cluster {
                 instruments: Instruments::new(),
             }
         })
+    }
+
+    /// Gives this shard's coordinator the caches that the settings name.
+    pub fn add_caches(&self, coordinator: Coordinator) -> Coordinator {
+        let settings = CacheSettings {
+            databases: CacheDatabases::new(&self.config.cache_databases),
+            bytes_max: self.config.cache_bytes_max,
+            policy: self.config.cache_policy,
+            tuning: self.cores.tuning(),
+        };
+        coordinator.with_caches(settings, self.context.cache_lease.clone())
     }
 
     /// Runs the cores' timers, for as long as it is polled.
@@ -296,10 +308,11 @@ impl Cluster {
     /// If a worker misses the message, its lease has to expire, so keep the links up until this
     /// returns.
     pub async fn give_lease_back(&self) {
+        self.context.cache_lease.give_back();
         let mut request = None;
         self.cores.each(|core| request = core.stop_leases());
         let (Some(request), Some(ring)) = (request, self.workers.ring()) else { return };
-        let timeout = self.config.read_lease.min(LEASE_RETURN_TIMEOUT);
+        let timeout = self.config.lease_length().min(LEASE_RETURN_TIMEOUT);
         join_all(ring.workers.iter().map(|worker| self.workers.ask(*worker, request.clone(), timeout))).await;
     }
 

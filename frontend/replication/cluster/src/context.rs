@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use tercet_common::{Incarnation, Key, UnixMillis};
 use tercet_config::Config;
+use tercet_coordinator::cache::CacheLease;
 use tercet_coordinator::databases::numbering::{CurrentNumbering, NO_EXPIRY};
 use tercet_hub::Hub;
 use tercet_monitoring::limit::HeldWrites;
@@ -24,12 +25,22 @@ pub(crate) struct Context {
     pub(crate) hub: Hub,
     pub(crate) numbering: CurrentNumbering,
     pub(crate) readiness: Readiness,
+    pub(crate) cache_lease: Arc<CacheLease>,
 }
 
 impl Context {
     pub(crate) fn new(config: Arc<Config>, me: Incarnation, numbering: CurrentNumbering, hub: Hub) -> Self {
         let (partitions, readiness) = (numbering.names().partitions, Readiness::default());
-        Self { config, me, partitions, origin: Instant::now(), hub, numbering, readiness }
+        Self {
+            config,
+            me,
+            partitions,
+            origin: Instant::now(),
+            hub,
+            numbering,
+            readiness,
+            cache_lease: Arc::default(),
+        }
     }
 
     /// Whether this is the first shard, whose frontend changes the ring.

@@ -45,6 +45,8 @@ const FILTER_SHARE: usize = 2;
 /// How long an operation waits without a reachable quorum. It outlasts the brief breaker openings
 /// of an overloaded worker while another one is dead.
 const QUORUM_GRACE: Duration = Duration::from_secs(2);
+/// How many times the end of the lease is copied for the caches within its length. Every second time, it is renewed.
+const CACHE_LEASE_COPIES: u32 = 8;
 /// The most requests for which a core keeps room between events.
 const SENDS_KEPT_MAX: usize = 2_048;
 
@@ -118,7 +120,10 @@ impl Cores {
                 core.keep_filters(filters.clone());
             }
             let log = numbering.names().partition();
-            core.use_leases(config.read_lease, Box::new(time::uptime), Some((log, ring.group(log))));
+            core.use_leases(config.lease_length(), Box::new(time::uptime), Some((log, ring.group(log))));
+            if config.read_lease.is_zero() {
+                core.read_without_leases();
+            }
             assert!(self.cells[cell].lock().replace(core).is_none(), "the cores are formed once");
         }
     }
@@ -130,11 +135,25 @@ impl Cores {
         }
         for cell in 0..self.cells.len() {
             self.with_core(cell, |core| {
+                // No lease counts in a joint epoch, and the caches would not notice that one begins.
+                self.context.cache_lease.set_end(Duration::ZERO);
                 // The leases of every core depend on the log's partition.
                 for id in self.partitions_of(cell).chain([self.context.numbering.names().partition()]) {
                     core.reconfigure(id, ring.group(id));
                 }
             });
+        }
+    }
+
+    /// Keeps the lease under which the caches answer, for as long as it is polled. It is renewed whether or not they are
+    /// used, so that none of their commands waits for a worker, or causes a request.
+    pub(crate) async fn keep_cache_lease(&self) {
+        let Context { config, numbering, cache_lease, .. } = &*self.context;
+        let log = numbering.names().partition();
+        while !config.cache_databases.is_empty() {
+            // The end is set under the core's lock, so that it cannot overwrite what a new ring has set.
+            self.with_partition(log, |core| cache_lease.set_end(core.renew_lease(log)));
+            tokio::time::sleep(config.lease_length() / CACHE_LEASE_COPIES).await;
         }
     }
 

@@ -55,7 +55,9 @@ fn outcome(error: Option<&OpError>) -> usize {
             | OpError::Loading(_)
             | OpError::Damaged
             | OpError::OtherShard
-            | OpError::ReadOnly,
+            | OpError::ReadOnly
+            | OpError::MixesCache(_)
+            | OpError::CacheFull,
         ) => 4,
         Some(OpError::ValueTooLarge { .. } | OpError::TooManyElements { .. }) => 5,
     }

@@ -289,7 +289,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     /// if the relaying goes on, and otherwise whether to continue on the next route or to close.
     fn receive(&mut self, relaying: &mut Relaying<'_>, frame: Option<Frame>) -> Option<ControlFlow<()>> {
         let Some(frame) = frame else {
-            self.handover.lose(relaying.sent, relaying.waived);
+            let uses_cache = self.handover.may_use(relaying.sent, relaying.tunnel.caches());
+            self.handover.lose(relaying.sent, if uses_cache { relaying.sent } else { relaying.waived });
             return Some(if self.is_past_resume_point { Break(()) } else { Continue(()) });
         };
         self.output.buf.extend_from_slice(&frame.data);

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use futures_util::StreamExt;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
+use tercet_common::Database;
 use tercet_proto::frontends::{Input, InputBatch, Open, Output, OutputBatch};
 use tercet_proto::peer::{Peer, in_time};
 use tokio::sync::mpsc;
@@ -25,11 +26,17 @@ pub(in crate::lifecycle) struct Uplink {
     receivers: Arc<Receivers>,
     next_id: AtomicU64,
     keeps_receipts: AtomicBool,
+    /// The databases that are caches at the active frontend.
+    caches: Vec<Database>,
     pub(super) lost: CancellationToken,
 }
 
 impl Uplink {
-    pub(in crate::lifecycle) async fn connect(peer: Peer, keeps_receipts: bool) -> Result<Arc<Self>, Status> {
+    pub(in crate::lifecycle) async fn connect(
+        peer: Peer,
+        keeps_receipts: bool,
+        caches: Vec<Database>,
+    ) -> Result<Arc<Self>, Status> {
         let (frames, queue) = mpsc::unbounded_channel();
         let lost = CancellationToken::new();
         let batches =
@@ -45,6 +52,7 @@ impl Uplink {
             receivers,
             next_id: AtomicU64::new(0),
             keeps_receipts: keeps_receipts.into(),
+            caches,
             lost,
         }))
     }
@@ -124,6 +132,10 @@ pub(super) struct Tunnel<'a> {
 impl Tunnel<'_> {
     pub(super) fn keeps_receipts(&self) -> bool {
         self.uplink.keeps_receipts.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn caches(&self) -> &[Database] {
+        &self.uplink.caches
     }
 
     pub(super) fn send(&self, frame: Input) {

@@ -51,6 +51,8 @@ pub(super) struct Rig {
     pub(super) active: Option<Arc<Gateways>>,
     address: String,
     keeps_receipts: bool,
+    /// The databases that the active frontend reports as caches. Those of its successor are durable.
+    caches: Vec<tercet_common::Database>,
 }
 
 pub(super) fn config() -> Config {
@@ -64,8 +66,14 @@ impl Rig {
 
     pub(super) async fn with(config: Config, place: Whereabouts) -> Self {
         let front = Shared::new(Arc::new(config)).0;
-        let mut rig =
-            Self { engine: engine().0, front, active: None, address: String::new(), keeps_receipts: true };
+        let mut rig = Self {
+            engine: engine().0,
+            front,
+            active: None,
+            address: String::new(),
+            keeps_receipts: true,
+            caches: Vec::new(),
+        };
         rig.change(Planned(place)).await;
         rig
     }
@@ -118,9 +126,13 @@ impl Rig {
             let server = tonic::transport::Server::builder().add_routes(routes(there));
             tokio::spawn(server.serve_with_incoming(grpc::incoming(listener, None)));
             route = Route::Relay(
-                Uplink::connect(tercet_links::peer(&config(), &self.address).unwrap(), self.keeps_receipts)
-                    .await
-                    .unwrap(),
+                Uplink::connect(
+                    tercet_links::peer(&config(), &self.address).unwrap(),
+                    self.keeps_receipts,
+                    self.caches.clone(),
+                )
+                .await
+                .unwrap(),
             );
         }
         self.front.route.send_replace(route);
@@ -304,6 +316,20 @@ async fn subscribers_monitors_and_caches_follow() {
         for command in ["PUBLISH", "PUBLISH", "SET"] {
             assert!(monitor.line().await.contains(command), "{change:?}");
         }
+    }
+}
+
+#[tokio::test]
+async fn after_a_crash_no_write_to_a_cache_runs_again_even_where_that_database_is_durable() {
+    for (before, commands) in [("SELECT 1", "SET k old\r\n"), ("SELECT 0", "SET k old\r\nSELECT 1\r\n")] {
+        let mut rig = Rig { caches: Vec::from_iter(tercet_common::Database::new(1)), ..Rig::new(Here).await };
+        rig.change(Planned(There)).await;
+        let mut client = rig.connect();
+        client.ok(before).await;
+        rig.stall(&mut client, commands, 1).await;
+        rig.change(Crash(Here)).await;
+        let line = client.line().await;
+        assert!(line.starts_with("-UNCERTAIN"), "{line} after {before}");
     }
 }
 

@@ -154,6 +154,16 @@ impl Site {
     async fn store(&self, part: Part, frame: &SiteFrame, applied: &mut Applied) -> Result<(), Failure> {
         let steps = wire::decode(&frame.steps, self.coordinator.databases()).map_err(refusal)?;
         for step in &steps {
+            let databases = match step {
+                Received::Key(key, _) => [Some(key.database()), None],
+                Received::Swap(one, other) => [Some(*one), Some(*other)],
+                Received::Flush(_) => [None; 2],
+            };
+            if let Some(cache) = databases.into_iter().flatten().find(|it| self.coordinator.is_cache(*it)) {
+                let text =
+                    format!("database {cache} is durable at the source, but here it is in `cache-databases`");
+                return Err(refusal(text));
+            }
             match step {
                 Received::Key(key, _) if key.database().is_hidden() => {
                     applied.functions |= *key == names::functions();

@@ -143,10 +143,14 @@ impl Transaction {
         databases: Databases,
         keys_max: usize,
     ) -> Result<Option<Vec<Key>>, OpError> {
+        if let Some(caches) = self.renaming()?.coordinator.only_caches(databases) {
+            return self.flush_caches(caches, keys_max).await;
+        }
         // Even a flush that finds no key must read, to prove that this frontend is still active.
         self.lock_layout().await?;
         let renaming = self.renaming()?;
         renaming.has_flushed = true;
+        renaming.clears_caches |= databases == Databases::CLIENTS;
         let mut keys = Vec::from_iter(renaming.indexes_of(renaming.layout.numbering.stored_range(databases)));
         for range in listed_apart(renaming.layout.numbering.stored_range(databases)) {
             let renaming = self.renaming()?;
@@ -173,6 +177,25 @@ impl Transaction {
         keys.extend(self.keys().iter().filter(|key| databases.has(key.database())).cloned());
         Ok(Some(keys.into_iter().collect()))
     }
+
+    /// Flushes databases that are caches, like [`Self::flush`]. The caller has to delete all their keys.
+    async fn flush_caches(
+        &mut self,
+        databases: Vec<Database>,
+        keys_max: usize,
+    ) -> Result<Option<Vec<Key>>, OpError> {
+        let mut keys = BTreeSet::new();
+        for database in databases {
+            self.check_unmixed(database)?;
+            let Renaming { coordinator, names, caches, .. } = self.renaming()?;
+            let cache = coordinator.engine.cache_of(database).ok_or(OpError::OtherShard)?;
+            caches.get_or_insert_with(|| cache.numbering.get());
+            let listed = cache.names(names.stored(database), keys_max.saturating_add(1));
+            keys.extend(listed.await?.into_iter().map(|key| key.within(database)));
+            keys.extend(self.keys().iter().filter(|key| key.database() == database).cloned());
+        }
+        Ok((keys.len() <= keys_max).then(|| keys.into_iter().collect()))
+    }
 }
 
 impl Coordinator {
@@ -182,23 +205,28 @@ impl Coordinator {
     /// With several shards it flushes those of this handle, each at its own moment.
     pub async fn flush(&self, databases: Databases) -> Result<(), OpError> {
         let Some(shards) = self.shards() else { return self.flush_shard(databases).await };
-        if !databases.has(Database::ZERO) {
+        if !databases.has(Database::ZERO) && !self.is_cache(databases.first) {
             return Err(OpError::OtherShard);
         }
         if self.is_of_shard() {
-            return self.flush_shard(Database::ZERO.into()).await;
+            return self.flush_shard(databases).await;
         }
         for (nth, guard) in shards.enter_for_flush().await?.iter().enumerate() {
-            let flushed = guard.coordinator().flush_shard(Database::ZERO.into()).await;
+            let flushed = guard.coordinator().flush_shard(databases).await;
             flushed.map_err(|error| if nth == 0 { error } else { OpError::Uncertain })?;
         }
         Ok(())
     }
 
-    async fn flush_shard(&self, databases: Databases) -> Result<(), OpError> {
+    async fn flush_shard(&self, asked: Databases) -> Result<(), OpError> {
+        if let Some(cache) = self.engine.cache_of(asked.first).filter(|_| asked.first == asked.last) {
+            return self.flush_cache(cache, asked.first).await;
+        }
+        // The only durable database of several shards is 0.
+        let databases = if self.shards().is_some() { Database::ZERO.into() } else { asked };
         let waiting = self.engine.progress.begin(&[databases.first]);
         self.prepare_flush_ballots(databases).await?;
-        let this = self.excluding(vec![databases]).await?;
+        let this = self.excluding(vec![asked]).await?;
         if this.is_read_only() {
             return Err(OpError::ReadOnly);
         }
@@ -210,6 +238,9 @@ impl Coordinator {
         let outcome = Box::pin(this.flush_stored(stored)).await;
         recorded.end(&outcome);
         if matches!(outcome, Ok(()) | Err(OpError::Uncertain)) {
+            if asked == Databases::CLIENTS {
+                this.clear_caches();
+            }
             this.databases_changed();
         }
         outcome.inspect(|()| waiting.succeeded())

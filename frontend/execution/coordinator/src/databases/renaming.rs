@@ -28,6 +28,10 @@ pub struct Renaming {
     /// The stored databases that the transaction has put in the place of flushed ones.
     pub(super) spares: BTreeSet<Database>,
     pub(super) has_flushed: bool,
+    /// The numbering of the caches after the transaction, if it has swapped or flushed any.
+    pub(super) caches: Option<Numbering>,
+    /// Whether the transaction has flushed all databases, so that the caches are emptied when it commits.
+    pub(super) clears_caches: bool,
     /// The transaction's swaps, and its flushes that do not delete keys one by one, in order. They go to the change
     /// queue.
     pub(crate) steps: Vec<ChangeStep>,
@@ -45,9 +49,16 @@ impl Renaming {
             layout,
             spares: BTreeSet::new(),
             has_flushed: false,
+            caches: None,
+            clears_caches: false,
             steps: Vec::new(),
             unsettled: Vec::new(),
         })
+    }
+
+    /// Whether the transaction has swapped databases that are durable.
+    fn has_swapped(&self) -> bool {
+        self.names.moved().any(|(database, _)| !self.coordinator.is_cache(database))
     }
 
     /// Prepares the commit: adds the new layout to `changes`, and removes the changes to databases that the
@@ -57,12 +68,12 @@ impl Renaming {
             .retain(|(key, _)| !self.layout.retired.contains(&self.layout.numbering.stored(key.database())));
         let layout = self.layout.changes_from(&self.coordinator.engine.numbering);
         changes.extend(layout.into_iter().map(|(key, content)| (key, Change::Write(content))));
-        if self.has_flushed || !self.names.is_identity() {
+        if self.has_flushed || self.has_swapped() {
             self.coordinator.close_indexes();
         }
         if self.has_flushed {
             self.coordinator.snapshots().ticket().abort("a database was flushed");
-        } else if !self.names.is_identity() {
+        } else if self.has_swapped() {
             self.coordinator.snapshots().ticket().abort("two databases were swapped");
         }
     }
@@ -98,7 +109,20 @@ impl Renaming {
 
     /// Acts on the outcome of the commit: adopts the new layout after a success, and starts finding out which layout
     /// is stored if the outcome is uncertain.
-    pub(crate) fn end(self, outcome: &Result<(), CommitError>) {
+    pub(crate) fn end(mut self, outcome: &Result<(), CommitError>) {
+        if matches!(outcome, Ok(()) | Err(CommitError::Failed(OpError::Uncertain))) {
+            if let Some(numbering) = self.caches.take() {
+                self.coordinator.renumber_caches(numbering);
+            }
+            // While another site takes the writes, its clients replace values that the caches here would still have.
+            let changes_role = self.layout.role != self.coordinator.role();
+            if self.clears_caches || changes_role {
+                self.coordinator.clear_caches();
+            }
+            if changes_role && self.coordinator.engine.cache.is_some() {
+                self.coordinator.hub().tracking().invalidate_all();
+            }
+        }
         let is_new = self.layout != self.coordinator.engine.numbering.layout();
         match outcome {
             Ok(()) => self.adopt(),
@@ -113,9 +137,9 @@ impl Renaming {
     }
 
     pub(super) fn adopt(self) {
-        let was_read_only = self.coordinator.is_read_only();
+        let (was_read_only, has_swapped) = (self.coordinator.is_read_only(), self.has_swapped());
         self.coordinator.engine.numbering.set(self.layout);
-        if self.has_flushed || !self.names.is_identity() {
+        if self.has_flushed || has_swapped {
             self.coordinator.databases_changed();
         } else if self.coordinator.is_read_only() != was_read_only {
             // Blocked clients stop waiting when the cluster becomes read-only.
@@ -159,6 +183,16 @@ impl Transaction {
     /// Swaps each pair of databases, which the transaction must hold through `excluding_for_swap`. Its keys
     /// take their new names at once.
     pub async fn swap(&mut self, pairs: &[(Database, Database)]) -> Result<(), OpError> {
+        if let Some(cache) = self.renaming()?.coordinator.cache_for_swap(pairs)? {
+            pairs.iter().try_for_each(|(one, _)| self.check_unmixed(*one))?;
+            cache.confirm().await?;
+            let Renaming { names, caches, .. } = self.renaming()?;
+            *names = names.swapped(pairs);
+            *caches = Some(caches.take().unwrap_or_else(|| cache.numbering.get()).swapped(pairs));
+            let swaps = Numbering::default().swapped(pairs);
+            self.rename_keys(|key| swaps.shown_key(key));
+            return Ok(());
+        }
         let Renaming { coordinator, unsettled, .. } = self.renaming()?;
         if !coordinator.may_swap() && pairs.iter().any(|(one, other)| one != other) {
             *unsettled = coordinator.exclusive().map_or_default(Exclusive::databases);
@@ -201,6 +235,9 @@ impl Transaction {
 impl Coordinator {
     /// Swaps two databases at one moment.
     pub async fn swap(&self, one: Database, other: Database) -> Result<(), OpError> {
+        if let Some(cache) = self.cache_for_swap(&[(one, other)])? {
+            return self.swap_caches(&cache, (one, other)).await;
+        }
         let mut transaction = self
             .excluding_for_swap(vec![one.into(), other.into()])
             .await?

@@ -1,4 +1,5 @@
-//! An engine as clients see it: translates database numbers on the way down and back.
+//! An engine as clients see it: translates database numbers on the way down and back, and gives the keys of caches to
+//! their own engine.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -13,11 +14,12 @@ use crate::api::{
     Accuracy, CurrentPage, Found, KeyCounts, KeyPage, Loading, Op, OpError, ReadOp, RowId, ScanFilter,
     ScanPage, WorkerReadError, WriteOp,
 };
+use crate::cache::CacheEngine;
 use crate::databases::locks::{DatabaseLocks, Exclusive, Shares};
 use crate::databases::numbering::{CurrentNumbering, Layout, Numbering};
 use crate::engine::{Engine, OpFuture};
 use crate::inspect::Inspect;
-use crate::progress::Progress;
+use crate::progress::{Progress, Waiting};
 use crate::space::{Survey, SurveyError};
 use crate::transaction::{CommitError, Committed, Intent, KeyChange, Locked, Locks, Need, Order, Versions};
 
@@ -25,6 +27,8 @@ use crate::transaction::{CommitError, Committed, Intent, KeyChange, Locked, Lock
 /// stored. The rows that updates and transactions are shown keep their stored keys.
 pub struct Renumbered {
     pub(crate) stored: Engine,
+    /// The engine of the databases that are caches, if this is the handle of a shard that has any.
+    pub(crate) cache: Option<Arc<CacheEngine>>,
     pub numbering: CurrentNumbering,
     pub(crate) locks: Arc<DatabaseLocks>,
     pub progress: Arc<Progress>,
@@ -35,7 +39,53 @@ pub struct Renumbered {
 
 impl Renumbered {
     pub(crate) fn new(numbering: CurrentNumbering, stored: Engine) -> Self {
-        Self { stored, numbering, locks: Arc::default(), progress: Arc::default(), exclusive: None }
+        Self {
+            stored,
+            cache: None,
+            numbering,
+            locks: Arc::default(),
+            progress: Arc::default(),
+            exclusive: None,
+        }
+    }
+
+    /// Returns the same engine for the holder of another exclusive lock, or of none.
+    pub(crate) fn with_exclusive(&self, exclusive: Option<Exclusive>) -> Self {
+        Self {
+            stored: self.stored.clone(),
+            cache: self.cache.clone(),
+            numbering: self.numbering.clone(),
+            locks: self.locks.clone(),
+            progress: self.progress.clone(),
+            exclusive,
+        }
+    }
+
+    /// Returns the engine of the caches, if this database is one.
+    pub(crate) fn cache_of(&self, database: Database) -> Option<&Arc<CacheEngine>> {
+        self.cache.as_ref().filter(|cache| cache.has(database))
+    }
+
+    /// Returns the engine of the caches and the lowest of these databases, if they are all caches. Fails if only some are.
+    pub(crate) fn cache_among(
+        &self,
+        databases: impl Iterator<Item = Database> + Clone,
+    ) -> Result<Option<(&Arc<CacheEngine>, Database)>, OpError> {
+        let Some(cache) = &self.cache else { return Ok(None) };
+        match databases.clone().filter(|database| cache.has(*database)).min() {
+            None => Ok(None),
+            Some(lowest) if databases.into_iter().all(|database| cache.has(database)) => {
+                Ok(Some((cache, lowest)))
+            }
+            Some(lowest) => Err(OpError::MixesCache(lowest)),
+        }
+    }
+
+    /// Registers an operation on these databases in the shard's [`Progress`]. One on a cache is left out, since its
+    /// success would hide that durable keys are stuck.
+    pub(crate) fn waiting(&self, databases: &[Database]) -> Waiting {
+        let is_on_cache = databases.first().is_some_and(|database| self.cache_of(*database).is_some());
+        if is_on_cache { Waiting::default() } else { self.progress.begin(databases) }
     }
 
     pub(crate) fn try_share(&self, databases: &[Database]) -> Option<Shares> {
@@ -107,6 +157,9 @@ fn stored_keys(numbering: &Numbering, keys: Vec<Key>) -> Vec<Key> {
 /// The engine's operations, taking and returning the database numbers that clients use.
 impl Renumbered {
     pub(crate) fn submit(&self, op: Op) {
+        if let Some(cache) = self.cache_of(op.key().database()) {
+            return cache.submit(op);
+        }
         let numbering = self.numbering.get();
         self.stored.operations.submit(match op {
             op if numbering.is_identity() => op,
@@ -128,10 +181,14 @@ impl Renumbered {
     }
 
     pub fn remembers_absence(&self, key: &Key) -> bool {
-        self.stored.values.remembers_absence(&self.numbering.get().stored_key(key.clone()))
+        self.cache_of(key.database()).is_none()
+            && self.stored.values.remembers_absence(&self.numbering.get().stored_key(key.clone()))
     }
 
     pub fn are_in_memory(&self, keys: Vec<Key>) -> Vec<bool> {
+        if keys.first().is_some_and(|key| self.cache_of(key.database()).is_some()) {
+            return vec![true; keys.len()];
+        }
         self.stored.operations.are_in_memory(&stored_keys(&self.numbering.get(), keys))
     }
 
@@ -140,11 +197,19 @@ impl Renumbered {
     }
 
     pub(crate) fn begin(&self, keys: Vec<Key>, need: Need, intent: Intent) -> OpFuture<Locked> {
-        let current = self.numbering.clone();
-        let locked = self.stored.operations.begin(stored_keys(&current.get(), keys), need, intent);
+        let (locked, side) = match self.cache_among(keys.iter().map(Key::database)) {
+            Err(error) => return Box::pin(std::future::ready(Err(error))),
+            Ok(Some((cache, database))) => (cache.begin(keys, need, intent), Side::Cache(database)),
+            Ok(None) => {
+                let (current, has_keys) = (self.numbering.clone(), !keys.is_empty());
+                let locked = self.stored.operations.begin(stored_keys(&current.get(), keys), need, intent);
+                (locked, Side::Durable { current, has_keys })
+            }
+        };
+        let cache = self.cache.clone();
         Box::pin(locked.map_ok(|Locked { versions, locks }| Locked {
             versions,
-            locks: Box::new(RenumberedLocks { locks, current }),
+            locks: Box::new(RenumberedLocks { locks, side, cache }),
         }))
     }
 
@@ -158,6 +223,14 @@ impl Renumbered {
     }
 
     pub(crate) fn keys(&self, from: RowId, limit: usize, filter: KeyFilter) -> OpFuture<KeyPage> {
+        match self.cache_of(filter.database) {
+            Some(cache) => cache.keys(from, limit, filter),
+            None => self.stored_keys(from, limit, filter),
+        }
+    }
+
+    /// Lists the keys that the workers have in a database, even if it is a cache.
+    pub(crate) fn stored_keys(&self, from: RowId, limit: usize, filter: KeyFilter) -> OpFuture<KeyPage> {
         self.list(filter.database, |database| {
             self.stored.listings.keys(from, limit, KeyFilter { database, ..filter })
         })
@@ -224,7 +297,9 @@ impl Renumbered {
     }
 
     pub(crate) fn reclaim_pages(&self, key: Key) {
-        self.stored.values.reclaim_pages(self.numbering.get().stored_key(key));
+        if self.cache_of(key.database()).is_none() {
+            self.stored.values.reclaim_pages(self.numbering.get().stored_key(key));
+        }
     }
 
     pub fn suspect(&self, key: Key) {
@@ -253,19 +328,47 @@ impl Renumbered {
     }
 }
 
+/// The engine in which a transaction has begun, and to which all its keys have to belong.
+enum Side {
+    /// A transaction without keys is on this side too, until it names one.
+    Durable { current: CurrentNumbering, has_keys: bool },
+    /// The transaction has begun with keys of this cache, and perhaps of others.
+    Cache(Database),
+}
+
 struct RenumberedLocks {
     locks: Box<dyn Locks>,
-    current: CurrentNumbering,
+    side: Side,
+    cache: Option<Arc<CacheEngine>>,
 }
 
 impl Locks for RenumberedLocks {
     fn extend(&mut self, keys: Vec<Key>) -> BoxFuture<'static, Result<Versions, CommitError>> {
-        self.locks.extend(stored_keys(&self.current.get(), keys))
+        let is_cache = |database: &Database| self.cache.as_ref().is_some_and(|cache| cache.has(*database));
+        let mut databases = keys.iter().map(Key::database);
+        let refusal = match &mut self.side {
+            Side::Cache(own) if databases.any(|database| !is_cache(&database)) => {
+                OpError::MixesCache(*own).into()
+            }
+            Side::Cache(_) => return self.locks.extend(keys),
+            Side::Durable { current, has_keys } => match databases.find(is_cache) {
+                Some(cache) if *has_keys => OpError::MixesCache(cache).into(),
+                // It begins again with these keys, and so in their engine.
+                Some(_) => CommitError::Again,
+                None => {
+                    *has_keys = true;
+                    return self.locks.extend(stored_keys(&current.get(), keys));
+                }
+            },
+        };
+        Box::pin(std::future::ready(Err(refusal)))
     }
 
     fn commit(self: Box<Self>, mut changes: Vec<KeyChange>, order: Order, done: Committed) {
-        let numbering = self.current.get();
-        if !numbering.is_identity() {
+        if let Side::Durable { current, .. } = &self.side
+            && let numbering = current.get()
+            && !numbering.is_identity()
+        {
             changes.iter_mut().for_each(|change| change.key = numbering.stored_key(change.key.clone()));
         }
         self.locks.commit(changes, order, done);

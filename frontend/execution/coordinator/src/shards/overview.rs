@@ -84,6 +84,7 @@ pub async fn serve(shards: Option<Arc<Shards>>) -> Result<StatusReply, Status> {
 fn merge(mut all: ClusterStatus, more: ClusterStatus) -> ClusterStatus {
     all.ready &= more.ready;
     all.expired_keys += more.expired_keys;
+    all.cache = all.cache.into_iter().chain(more.cache).reduce(crate::status::CacheStatus::plus);
     all.loads.extend(more.loads);
     all.partitions.owned += more.partitions.owned;
     all.partitions.unavailable = all.partitions.unavailable.max(more.partitions.unavailable);

@@ -160,6 +160,7 @@ async fn live_rows(
         }
     }
     let scanned = match snapshot.is_dense.load(Ordering::Relaxed) {
+        _ if coordinator.is_cache(database) => Some(CurrentPage::default()),
         true => coordinator.engine.current_rows(from, from.partition, limit, database).await.ok(),
         false => None,
     };

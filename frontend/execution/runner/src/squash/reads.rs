@@ -59,7 +59,7 @@ pub(crate) fn take_from_memory(Group { coordinator, calls, replies, .. }: &mut G
 /// Whether a row is too large for its reply to be built at once. A read of such a row takes its version in
 /// order, but builds its reply only when that reply is due to be sent. Otherwise a client that does not read
 /// could keep a thousand large replies in memory.
-fn is_large(row: &Row) -> bool {
+pub(crate) fn is_large(row: &Row) -> bool {
     row.content.data_len() > EAGER_BYTES_MAX
 }
 

@@ -114,6 +114,8 @@ pub(crate) fn command_id(
     let publishes_behind_write =
         || parts(session, entry).all(Entry::is_transactional) && receipts.has_unconfirmed_write();
     match takes_receipt(session, entry) {
+        // The standby knows that: see `Handover::may_use`.
+        _ if session.is_in_cache() => None,
         true => receipts.command(end, session.writes(entry)),
         false if publishes_behind_write() => receipts.command(end, true),
         false => None,

@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::{Buf, Bytes, BytesMut};
-use tercet_commands::{Flag, Property};
-use tercet_common::UnixMillis;
+use tercet_commands::{Flag, Property, parse_i64};
+use tercet_common::{Database, UnixMillis};
 use tercet_coordinator::receipts::{Origin, ReceiptLog};
 use tercet_session::command::table::TABLE;
 
@@ -126,6 +126,26 @@ impl Handover {
     pub fn lose(&mut self, sent: usize, waived: usize) {
         (self.doubtful, self.waived) = (self.doubtful.max(sent), self.waived.max(waived));
         self.origin.generation += u64::from(self.doubtful > 0);
+    }
+
+    /// Whether a command in the first `sent` bytes of the input may run in one of these databases.
+    ///
+    /// The commands of a cache leave no receipts, so such input counts as waived when their frontend is lost. A write that
+    /// ran again could bring back a value that another client has replaced since.
+    pub fn may_use(&self, sent: usize, databases: &[Database]) -> bool {
+        if databases.is_empty() {
+            return false;
+        }
+        let saved = self.session.as_deref().and_then(SavedSession::from_bytes);
+        let selections = exposure::commands(&self.input[..sent]).filter_map(|(words, _)| {
+            let entry = TABLE.resolve(&words).ok()?;
+            match words.get(1) {
+                Some(number) if entry.is(Property::SelectsDatabase) => parse_i64(number),
+                _ => (entry.name == "reset").then_some(0),
+            }
+        });
+        let mut selected = selections.chain([saved.map_or(0, |saved| saved.database.into())]);
+        selected.any(|number| databases.iter().any(|database| i64::from(database.get()) == number))
     }
 
     /// Returns the start of the input that another frontend has seen: the queued commands, and

@@ -50,7 +50,7 @@ pub(crate) struct SavedSession {
     #[prost(bytes = "bytes", optional, tag = "4")]
     provisional_password: Option<Bytes>,
     #[prost(uint32, tag = "5")]
-    database: u32,
+    pub(super) database: u32,
     #[prost(bool, tag = "6")]
     is_resp3: bool,
     #[prost(string, tag = "7")]

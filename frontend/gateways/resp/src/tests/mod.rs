@@ -2,6 +2,7 @@
 //! TCP.
 
 mod blocking;
+mod caches;
 mod certificates;
 mod cluster;
 mod commands;

@@ -60,7 +60,15 @@ impl TestServer {
         let (engine, coordinator) = engine_over(inner);
         let mut config = Config::new(Vec::new());
         change(&mut config);
-        let coordinator = coordinator.with_pools(config.pools);
+        let (coordinator, _) = coordinator.with_pools(config.pools).with_test_caches(
+            &config.cache_databases,
+            config.cache_bytes_max,
+            config.cache_policy,
+        );
+        if !config.cache_databases.is_empty() {
+            let keeper = coordinator.clone();
+            tokio::spawn(async move { keeper.keep_caches().await });
+        }
         let gateway = Arc::new(Gateway::new(Arc::new(config), coordinator, &TABLE, 6379));
         gateway.users.assume_none_are_stored();
         Self { engine, gateway, turn_max: TURN_MAX }

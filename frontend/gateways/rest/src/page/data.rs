@@ -2,7 +2,7 @@
 
 use bytesize::ByteSize;
 use tercet_coordinator::overview::{DataSize, NOT_COUNTED};
-use tercet_coordinator::status::ClusterStatus;
+use tercet_coordinator::status::{CacheStatus, ClusterStatus};
 
 use super::{Html, grouped, html};
 
@@ -16,6 +16,21 @@ pub(super) fn size_tile(out: &mut Html, status: &ClusterStatus) {
         None => ("–".to_owned(), NOT_COUNTED.to_owned()),
     };
     html!(out, "<div class='card'><h2>Data size</h2><b>{}</b><small>{}</small></div>", value, note);
+    status.cache.iter().for_each(|cache| cache_tile(out, cache));
+}
+
+fn cache_tile(out: &mut Html, cache: &CacheStatus) {
+    let [bytes, bytes_max] =
+        [cache.bytes, cache.bytes_max].map(|bytes| ByteSize(bytes).display().si().to_string());
+    html!(
+        out,
+        "<div class='card'><h2>Cache, not saved</h2><b>{}</b><small>of {} · database {} · keys: {} · hits: {}</small></div>",
+        bytes,
+        bytes_max,
+        cache.databases,
+        grouped(cache.keys),
+        cache.hit_percent().map_or("–".to_owned(), |percent| format!("{percent:.1} %")),
+    );
 }
 
 /// Renders the number of keys, for a page that shows their size against its limit.

@@ -57,6 +57,11 @@ pub(crate) async fn follow_changes(
     let app = caller.app.clone();
     let filter =
         KeyFilter { database: app.database(&target)?, prefix: Prefix::of(&target)?.prefix, data_type: None };
+    if app.gateway.is_cache(filter.database) {
+        let text =
+            format!("database {} is a cache, which has no change feed; use keyspace events", filter.database);
+        return Err(Problem::bad_request(text));
+    }
     let resumed = headers.get("last-event-id").map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
     let from = resumed.filter(|id| !id.is_empty()).or(path::query::<ChangesQuery>(&target)?.since);
     let from =

@@ -58,11 +58,19 @@ pub(super) fn parse(sent: &[u8]) -> Result<Option<String>, Problem> {
     Ok((!is_default).then(|| String::from_utf8_lossy(sent).into_owned()))
 }
 
+/// Returns the name of a key's media type record. That of a key in a cache is in the cache too.
+pub(super) fn record_of(caller: &Caller, key: &Key) -> Key {
+    match caller.app.gateway.is_cache(key.database()) {
+        true => names::media_type(key, true).within(Database::CACHE_RECORDS),
+        false => names::media_type(key, caller.app.gateway.failover.was_resharded()),
+    }
+}
+
 /// Returns the media type record that `key` had before the cluster had shards, if it still exists. That
 /// record applies only if the key has none in its own partition. Returns `None` if the cluster has never had
 /// shards.
 pub(super) async fn old_record(caller: &Caller, key: &Key) -> Result<Option<Arc<Row>>, OpError> {
-    match caller.app.gateway.failover.was_resharded() {
+    match caller.app.gateway.failover.was_resharded() && !caller.app.gateway.is_cache(key.database()) {
         true => Box::pin(caller.old_record(&names::media_type(key, false))).await,
         false => Ok(None),
     }

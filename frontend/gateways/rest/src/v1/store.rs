@@ -9,7 +9,6 @@ use tercet_commands::{Args, Call, CommandError, Entry, Part, Reply};
 use tercet_common::{Key, Row, UnixMillis, Value};
 use tercet_coordinator::receipts::CommandId;
 use tercet_coordinator::{Coordinator, OpError, check_loadable};
-use tercet_core::transactions::names;
 use tercet_runner::atomic::{self, Keys};
 use tercet_runner::draft::Draft;
 use tercet_runner::program::{Program, Scope};
@@ -76,7 +75,7 @@ impl Operation {
             caller.permit("get", Some(&key))?;
         }
         Ok(Self {
-            record: names::media_type(&key, caller.app.gateway.failover.was_resharded()),
+            record: media_types::record_of(caller, &key),
             key,
             conditions,
             action,
@@ -266,7 +265,7 @@ impl Stored {
 /// Returns whether a key has this version. It fetches neither the pieces nor the pages of a large value.
 pub(super) async fn has_version(caller: &Caller, key: &Key, version: Version) -> Result<bool, Problem> {
     let _permit = caller.admit("get", Some(key), 0).await?;
-    let record = names::media_type(key, caller.app.gateway.failover.was_resharded());
+    let record = media_types::record_of(caller, key);
     let outline = |coordinator: &Coordinator, key| {
         let found = coordinator.outline(key);
         async move { Ok(found.await?.map(|found| found.row)) }

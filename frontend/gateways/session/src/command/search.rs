@@ -304,6 +304,11 @@ pub(crate) fn parse(
     let words = args.rest();
     let request = Request::parse(entry.name, &words)?;
     let rights = match request {
+        Request::Create(_) if gateway.is_cache(args.database()) => {
+            let text =
+                format!("ERR database {} is a cache, which cannot have search indexes", args.database());
+            return Err(CommandError::text(text));
+        }
         Request::Create(_) if args.database() != Database::ZERO => return Err(errors::NOT_DATABASE_0),
         _ if entry.has(Flag::Write) => Rights::BOTH,
         _ => Rights::READ,

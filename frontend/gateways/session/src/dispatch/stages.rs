@@ -78,7 +78,11 @@ impl Dispatcher {
 
         self.check_port(attempt)?;
         self.check_replay(attempt)?;
-        self.check_stall(attempt)?;
+        // A cache needs no disks, no room in the database and no turn at the workers.
+        let is_durable = !(self.session.is_in_cache() && uses_data(attempt.entry));
+        if is_durable {
+            self.check_stall(attempt)?;
+        }
         self.check_permissions(attempt, cx)?;
         let hold = self.route(attempt, hooks)?;
         self.await_users_and_functions(attempt, hold.as_ref(), cx)?;
@@ -86,12 +90,18 @@ impl Dispatcher {
         self.check_subscribed_mode(attempt)?;
         self.check_role(attempt)?;
         self.await_unpause(attempt)?;
-        self.await_background_work(attempt)?;
+        if is_durable {
+            self.await_background_work(attempt)?;
+        } else {
+            self.check_bulk_load(attempt)?;
+        }
         self.queue_in_multi(attempt)?;
         self.fetch_code(attempt, cx)?;
         let weight = self.weigh(attempt);
         let spread = self.await_pipeline(attempt, hold.as_ref(), weight)?;
-        self.await_turn(attempt, weight, cx)?;
+        if is_durable {
+            self.await_turn(attempt, weight, cx)?;
+        }
         let room = self.await_budgets(attempt, weight, cx)?;
 
         self.routing.spread = spread;
@@ -233,6 +243,17 @@ impl Dispatcher {
         Err(self.wait(attempt, cause, self.gateway.config.slow_timeout, Some(BUDGET_RETRY)))
     }
 
+    /// Refuses the write of an import or a restore to a cache. The tool would count the key as saved, if its user may not
+    /// ask which databases are caches.
+    #[inline]
+    fn check_bulk_load(&mut self, &Attempt { entry, .. }: &Attempt<'_>) -> Result<(), Stop> {
+        if !self.session.sequence.is_unordered || !self.session.writes(entry) {
+            return Ok(());
+        }
+        let text = format!("ERR database {} is a cache, which saves nothing", self.session.database());
+        Err(self.session.refuse(entry, CommandError::text(text)).into())
+    }
+
     #[inline]
     fn queue_in_multi(&self, &Attempt { entry, .. }: &Attempt<'_>) -> Result<(), Stop> {
         match self.session.queues(entry) {
@@ -338,6 +359,7 @@ impl Dispatcher {
             // The words of a command that may block are no values, and it would keep its room for as long as it waits.
             let is_large_write = weight >= LARGE_WRITE_BYTES
                 && self.session.writes(attempt.entry)
+                && !self.session.is_in_cache()
                 && !attempt.entry.has(Flag::Blocking);
             if !is_large_write {
                 return Ok(None);

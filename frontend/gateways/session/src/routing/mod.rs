@@ -219,12 +219,16 @@ impl Routing {
     }
 }
 
-/// Refuses a command on keys unless the session uses database 0, the only one in a sharded cluster.
+/// Refuses a command on keys unless the session uses a cache, or database 0, the only durable one in a sharded cluster.
 /// The session may have selected another before the cluster was divided.
 fn check_database(session: &Session, entry: &Entry) -> Result<(), CommandError> {
     let database = session.database();
     let uses_keys = || entry.is_data() || entry.is_transactional() || entry.is(Property::GuardsTransaction);
-    if database == Database::ZERO || entry.spec.group == "pubsub" || !uses_keys() {
+    if database == Database::ZERO
+        || session.caches.has(database)
+        || entry.spec.group == "pubsub"
+        || !uses_keys()
+    {
         return Ok(());
     }
     Err(CommandError::text(format!(

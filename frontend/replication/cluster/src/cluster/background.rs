@@ -58,6 +58,7 @@ pub fn run<'a>(
             cluster.damaged.watch(context, pages.pager(), coordinator),
             later,
             cluster.run_upkeep(),
+            cores.keep_cache_lease(),
             cluster.home.run(),
             health::follow_disks(&cluster.membership, || cluster.refresh()),
         );

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use tercet_common::PartitionId;
+use tercet_common::{Database, PartitionId};
 use tercet_coordinator::KeyCount;
 use tercet_coordinator::status::{
     Breaker, ClusterStatus, DamageStatus, Role, ShardLoad, SizeLimitStatus, WorkerStatus,
@@ -26,6 +26,17 @@ use crate::survey::Survey;
 const SYMPTOM_AGE_MAX: Duration = Duration::from_secs(6);
 
 impl Cluster {
+    /// Returns the clients' databases that had stored keys at the last count, in ascending order.
+    pub fn databases_with_keys(&self) -> Vec<Database> {
+        let layout = self.context.numbering.layout();
+        let counts = self.census.last().unwrap_or_default().into_iter();
+        let filled = counts.filter(|(stored, count)| count.live > 0 && !layout.retired.contains(stored));
+        let mut shown = Vec::from_iter(filled.map(|(stored, _)| layout.numbering.shown(stored)));
+        shown.retain(|database| database.get() < self.config.databases);
+        shown.sort_unstable();
+        shown
+    }
+
     pub fn status(&self) -> ClusterStatus {
         let (context, ring) = (&self.context, self.workers.ring());
         let mut members = self.membership.members_now();
@@ -109,6 +120,7 @@ impl Cluster {
             one_database: self.config.has_one_database,
             standbys: Vec::new(),
             size_limit: SizeLimitStatus::of(&context.hub),
+            cache: None,
             workers,
             partitions: survey.partitions.shown(self.config.has_one_database),
             ring: ring_status,

@@ -55,7 +55,9 @@ fn flush(coordinator: &Coordinator, args: Args, databases: Databases) -> Result<
     // It goes on if the client leaves, so that client-side caches are invalidated at its end.
     Ok(atomic::start(async move {
         coordinator.flush(databases).await?;
-        tercet_indexes::catalog::drop_flushed(&coordinator).await?;
+        if databases.first != databases.last || !coordinator.is_cache(databases.first) {
+            tercet_indexes::catalog::drop_flushed(&coordinator).await?;
+        }
         Ok(Reply::OK)
     }))
 }

@@ -149,6 +149,9 @@ async fn first_key(
 fn dbsize(coordinator: &Coordinator, args: Args) -> Result<Pending, CommandError> {
     let (coordinator, database) = (coordinator.clone(), args.database());
     Ok(Pending::later(async move {
+        if coordinator.is_cache(database) {
+            return Ok(Reply::unsigned(coordinator.count_cache(database).await?));
+        }
         let count =
             coordinator.count(Accuracy::ExactKeys).await?.get(&database).map_or(0, |count| count.live);
         Ok(Reply::unsigned(count))

@@ -7,6 +7,7 @@ use tercet_admission::Reserved;
 use tercet_commands::{Args, CommandError, Flag, Notice, Property, Reply};
 use tercet_common::memory::{Headroom, TRANSACTION_KEY_BYTES};
 use tercet_common::{Database, UnixMillis};
+use tercet_coordinator::OpError;
 use tercet_runner::Pending;
 use tercet_runner::program::{Halt, Scope};
 use tercet_scripting::{Confinement, Registration};
@@ -211,7 +212,12 @@ impl ScriptHost {
             (_, Some(Run::Call(parse))) => parse(args).map_or_else(refused, |mut call| scope.call(&mut call)),
             _ if entry.is(Property::SelectsDatabase) => {
                 args.next_database("SELECT").map_or_else(refused, |database| {
-                    self.database = database;
+                    // The script was admitted for the kind of database in which it began.
+                    match [self.database, database].map(|it| gateway.is_cache(it)) {
+                        [true, false] => return Err(OpError::MixesCache(self.database).into()),
+                        [false, true] => return Err(OpError::MixesCache(database).into()),
+                        _ => self.database = database,
+                    }
                     Ok(Reply::OK)
                 })
             }

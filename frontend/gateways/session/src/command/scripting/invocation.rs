@@ -77,9 +77,11 @@ impl Invocation {
             self.form.split(&self.words)?;
         }
         let scripting = &self.gateway.scripting;
-        let code = scripting.find(self.form.source, &self.words[1]).await?;
-        let storing =
-            if self.form.source == CodeSource::Text { scripting.keep(&code).await } else { None.into() };
+        // A script that runs in a cache stays in memory, like the keys.
+        let is_durable = !self.gateway.is_cache(self.database);
+        let code = scripting.find(self.form.source, &self.words[1], is_durable).await?;
+        let is_kept = is_durable && self.form.source == CodeSource::Text;
+        let storing = if is_kept { scripting.keep(&code).await } else { None.into() };
         let keys = self.keys()?;
         if self.shard.is_some() && code.flags().is_some_and(|flags| flags.no_cluster) {
             return Err(
@@ -92,7 +94,8 @@ impl Invocation {
             )
             .into());
         }
-        if let Some(refusal) = self.growth_refusal.clone().filter(|_| code.flags().is_some_and(refuses_code))
+        if let Some(refusal) =
+            self.growth_refusal.clone().filter(|_| is_durable && code.flags().is_some_and(refuses_code))
         {
             return Err(refusal.error.into());
         }
@@ -126,7 +129,10 @@ impl Invocation {
             scope.clone(),
             registration,
             is_read_only,
-            self.growth_refusal.clone().filter(|refusal| refusal.is_total || code.flags().is_none()),
+            self.growth_refusal
+                .clone()
+                .filter(|refusal| refusal.is_total || code.flags().is_none())
+                .filter(|_| !self.gateway.is_cache(self.database)),
         );
         let (keys, args) = self.form.split(&self.words)?;
         scope.draft().show_to_scout(args);

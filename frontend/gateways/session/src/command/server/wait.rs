@@ -64,8 +64,10 @@ fn wait_aof(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending,
     local.ok_or(CommandError::text("ERR value is out of range, must be between 0 and 1"))?;
     let wanted = args.next_at_least(0, "ERR value is out of range, must be positive")?;
     let timeout = next_millis(&mut args)?;
-    let copies = copies(context, wanted, timeout);
-    Ok(Pending::later(async move { Ok(Reply::array([Reply::Integer(1), Reply::Integer(copies.await?)])) }))
+    let (copies, is_saved) = (copies(context, wanted, timeout), !context.session.is_in_cache());
+    Ok(Pending::later(async move {
+        Ok(Reply::array([Reply::boolean_integer(is_saved), Reply::Integer(copies.await?)]))
+    }))
 }
 
 /// Returns how many copies beside the first every acknowledged write has, which is the answer of WAIT. If a quorum
@@ -75,7 +77,9 @@ fn copies(
     wanted: i64,
     timeout: Option<Duration>,
 ) -> impl Future<Output = Result<i64, Failure>> + Send + use<> {
-    let replicas = context.coordinator.status().replicas;
+    // The keys of a cache have no other copy, and never will.
+    let (replicas, wanted) =
+        if context.session.is_in_cache() { (0, 0) } else { (context.coordinator.status().replicas, wanted) };
     let further = |copies: usize| i64::try_from(copies.saturating_sub(1)).unwrap_or(i64::MAX);
     let (acknowledged, all) = (further(replicas / 2 + 1), further(replicas));
     let timeout = if context.may_wait { timeout } else { Some(Duration::ZERO) };

@@ -138,6 +138,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         Memory,
         "it follows from the size of values, a setting of the frontend",
     ),
+    fixed("cache-databases", |g| g.hub().cache_databases().to_string()),
     fixed("cluster-enabled", |g| yes_no(g.is_cluster())),
     fixed("databases", |g| g.config.databases.to_string()),
     fixed("dbfilename", |_| save_history::FILE_NAME.to_owned()),

@@ -133,6 +133,9 @@ fn server(facts: &Facts<'_>, out: &mut String) {
     field(out, "uptime_in_seconds", uptime);
     field(out, "uptime_in_days", uptime / 86_400);
     field(out, "tercet_incarnation", &facts.status.incarnation);
+    if !gateway.hub().cache_databases().is_empty() {
+        field(out, "tercet_cache_databases", gateway.hub().cache_databases());
+    }
 }
 
 fn clients(facts: &Facts<'_>, out: &mut String) {
@@ -171,6 +174,12 @@ fn memory(facts: &Facts<'_>, out: &mut String) {
     field(out, "mem_replication_backlog", backlog_bytes);
     field(out, "mem_total_replication_buffers", backlog_bytes);
     field(out, "mem_clients_normal", facts.gateway.hub().ledger().bytes());
+    if let Some(cache) = facts.gateway.coordinator.cache_status() {
+        field(out, "tercet_cache_keys", cache.keys);
+        size(out, "tercet_cache_used_memory", cache.bytes);
+        size(out, "tercet_cache_maxmemory", cache.bytes_max);
+        field(out, "tercet_cache_maxmemory_policy", cache.policy);
+    }
     zeros(out, &["mem_clients_slaves", "mem_cluster_links", "mem_aof_buffer", "active_defrag_running"]);
 }
 
@@ -246,6 +255,13 @@ fn stats(facts: &Facts<'_>, out: &mut String) {
     field(out, "evicted_keys", facts.gateway.hub().size_limit().evicted_keys());
     field(out, "keyspace_hits", load(&stats.hits));
     field(out, "keyspace_misses", load(&stats.misses));
+    if let Some(cache) = facts.gateway.coordinator.cache_status() {
+        field(out, "tercet_cache_hits", cache.hits);
+        field(out, "tercet_cache_misses", cache.misses);
+        field(out, "tercet_cache_hit_perc", format_args!("{:.2}%", cache.hit_percent().unwrap_or(0.0)));
+        field(out, "tercet_cache_evicted_keys", cache.evicted_keys);
+        field(out, "tercet_cache_expired_keys", cache.expired_keys);
+    }
     let (channels, tracking) = (facts.gateway.hub().channels(), facts.gateway.hub().tracking().totals());
     field(out, "pubsub_channels", channels.count(Kind::Channel));
     field(out, "pubsub_patterns", channels.count(Kind::Pattern));
@@ -403,7 +419,9 @@ fn cluster(facts: &Facts<'_>, out: &mut String) {
 }
 
 fn keyspace(facts: &Facts<'_>, out: &mut String) {
-    for (database, keys) in facts.keys.iter().flatten() {
+    let mut counts = facts.keys.clone().unwrap_or_default();
+    counts.extend(facts.gateway.coordinator.cache_counts());
+    for (database, keys) in counts {
         let numbers = format_args!("keys={},expires={},avg_ttl=0", keys.live, keys.expiring).to_string();
         field(out, &format!("db{database}"), numbers);
     }
