@@ -155,7 +155,7 @@ fn unescape(bytes: &mut impl Iterator<Item = u8>) -> Option<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tercet::Tercet;
+    use crate::tercet::{Engine, Tercet};
 
     #[test]
     fn cases_pass_or_fail_and_are_counted_by_version() {
@@ -168,7 +168,7 @@ mod tests {
              "command": ["rpush k a b", "lrange k 0 -1"], "result": [2, ["b", "a"]]},
             {"name": "wrong type", "since": "2.8.9", "command": ["incr k"], "result": ["1"]}
         ]"#;
-        let tercet = Tercet::start(1024).unwrap();
+        let tercet = Tercet::start(Engine::Durable, 1024).unwrap();
         let shares = run(cases, tercet.address).unwrap();
         assert_eq!(shares.by_version, BTreeMap::from([((1, 0), (2, 2)), ((2, 8), (0, 2))]), "{shares}");
         assert!(shares.to_string().ends_with("50.0 %\n"), "{shares}");

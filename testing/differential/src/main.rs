@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::Parser;
 use tercet_differential::run::VALUE_BYTES_MAX;
-use tercet_differential::tercet::Tercet;
+use tercet_differential::tercet::{Engine, Tercet};
 use tercet_differential::{Options, behaviour, cases, run};
 use tercet_harness::binary::Binary;
 use tercet_harness::up::Up;
@@ -32,6 +32,9 @@ struct Arguments {
     /// Start a temporary cluster with this `tercet` binary instead
     #[arg(long, value_name = "BINARY", conflicts_with = "tercet")]
     cluster: Option<PathBuf>,
+    /// The engine of the Tercet in this process
+    #[arg(long, value_enum, default_value_t, conflicts_with_all = ["tercet", "cluster", "behaviours"])]
+    engine: Engine,
     /// Run the recorded cases in this file instead, and print the share that passes per Redis
     /// version
     #[arg(long, value_name = "FILE", conflicts_with_all = ["commands", "seed"])]
@@ -42,12 +45,12 @@ struct Arguments {
 }
 
 fn main() -> anyhow::Result<ExitCode> {
-    let Arguments { commands, seed, tercet, cluster, cases, behaviours } = Arguments::parse();
+    let Arguments { commands, seed, tercet, cluster, engine, cases, behaviours } = Arguments::parse();
     let runtime = tokio::runtime::Runtime::new()?;
     let cluster = cluster.map(|binary| runtime.block_on(start_cluster(binary))).transpose()?;
     let tercet = tercet.or(cluster.as_ref().map(Up::resp));
     if let Some(file) = cases {
-        return run_cases(&file, tercet);
+        return run_cases(&file, tercet, engine);
     }
     let seed = seed.unwrap_or_else(rand::random);
     println!("seed                 {seed}");
@@ -56,7 +59,7 @@ fn main() -> anyhow::Result<ExitCode> {
         print!("{report}");
         return Ok(if report.differences.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }
-    let report = run(&Options { commands, seed, tercet })?;
+    let report = run(&Options { commands, seed, tercet, engine })?;
     print!("{report}");
     Ok(if report.differences.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -65,11 +68,11 @@ async fn start_cluster(binary: PathBuf) -> anyhow::Result<Up> {
     Up::start(&Binary::locate(Some(binary)).await?, &[], &[], &std::env::temp_dir()).await
 }
 
-fn run_cases(file: &Path, tercet: Option<SocketAddr>) -> anyhow::Result<ExitCode> {
+fn run_cases(file: &Path, tercet: Option<SocketAddr>, engine: Engine) -> anyhow::Result<ExitCode> {
     let json = std::fs::read_to_string(file).with_context(|| format!("reading {}", file.display()))?;
     let shares = match tercet {
         Some(address) => cases::run(&json, address)?,
-        None => cases::run(&json, Tercet::start(VALUE_BYTES_MAX)?.address)?,
+        None => cases::run(&json, Tercet::start(engine, VALUE_BYTES_MAX)?.address)?,
     };
     print!("{shares}");
     Ok(if shares.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })

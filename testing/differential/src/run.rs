@@ -22,7 +22,7 @@ use self::connection::Connection;
 use crate::comparison::Exchange;
 use crate::differences::{self, newer};
 use crate::generator::{COLLECTIONS, Command, Generator, KEYS, SECLUDED};
-use crate::tercet::{Tercet, connect_to_empty};
+use crate::tercet::{Engine, Tercet, connect_to_empty};
 
 /// The value limit of the in-process Tercet and its Redis. It is the lowest that Redis accepts.
 pub const VALUE_BYTES_MAX: usize = 1024 * 1024;
@@ -68,6 +68,8 @@ pub struct Options {
     pub seed: u64,
     /// The address of a running Tercet without keys. With `None`, the run starts one over an in-memory engine.
     pub tercet: Option<SocketAddr>,
+    /// The engine of the Tercet that the run starts.
+    pub engine: Engine,
 }
 
 /// The results of a run. Its `Display` is a table for people.
@@ -113,7 +115,7 @@ impl fmt::Display for Report {
 /// Runs the comparison of Tercet with a private Redis, and returns its report. Blocks the calling thread.
 pub fn run(options: &Options) -> anyhow::Result<Report> {
     let own = match options.tercet {
-        None => Some(Tercet::start(VALUE_BYTES_MAX)?),
+        None => Some(Tercet::start(options.engine, VALUE_BYTES_MAX)?),
         Some(_) => None,
     };
     let address = options.tercet.or(own.as_ref().map(|own| own.address)).context("one of them is there")?;

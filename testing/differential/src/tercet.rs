@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
+use tercet_common::Database;
 use tercet_config::Config;
 use tercet_coordinator::Coordinator;
 use tercet_coordinator::memory::MemoryEngine;
@@ -13,6 +14,20 @@ use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+/// The engine that has the keys of all databases.
+#[derive(Clone, Copy, Debug, Default, clap::ValueEnum)]
+pub enum Engine {
+    /// The stand-in for the workers, which keeps durable keys
+    #[default]
+    Durable,
+    /// The engine of the databases that are caches
+    Cache,
+}
+
+impl Engine {
+    pub const ALL: [Self; 2] = [Self::Durable, Self::Cache];
+}
+
 pub struct Tercet {
     pub address: SocketAddr,
     _shutdown: DropGuard,
@@ -20,13 +35,21 @@ pub struct Tercet {
 }
 
 impl Tercet {
-    pub fn start(value_bytes_max: usize) -> anyhow::Result<Self> {
+    pub fn start(engine: Engine, value_bytes_max: usize) -> anyhow::Result<Self> {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let listener = runtime.block_on(TcpListener::bind(("127.0.0.1", 0)))?;
         let address = listener.local_addr()?;
         let mut config = Config::new(Vec::new());
         config.value_bytes_max = value_bytes_max;
-        let coordinator = Coordinator::new(MemoryEngine::with_value_bytes_max(value_bytes_max));
+        let mut coordinator = Coordinator::new(MemoryEngine::with_value_bytes_max(value_bytes_max));
+        if let Engine::Cache = engine {
+            config.cache_databases = (0..config.databases).filter_map(Database::new).collect();
+            // Redis has no limit here, so nothing may be evicted.
+            (coordinator, _) =
+                coordinator.with_test_caches(&config.cache_databases, usize::MAX, config.cache_policy);
+            let keeper = coordinator.clone();
+            runtime.spawn(async move { keeper.keep_caches().await });
+        }
         let shutdown = CancellationToken::new();
         runtime.spawn(tercet_resp::serve(listener, Arc::new(config), coordinator, shutdown.clone()));
         Ok(Self { address, _shutdown: shutdown.drop_guard(), _runtime: runtime })

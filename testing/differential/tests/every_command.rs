@@ -12,7 +12,7 @@ use tercet_commands::Flag;
 use tercet_differential::comparison::Exchange;
 use tercet_differential::differences;
 use tercet_differential::examples::{BLOCKING, DATA, KEYS, SERVER, words};
-use tercet_differential::tercet::Tercet;
+use tercet_differential::tercet::{Engine, Tercet};
 use tercet_harness::peer::Peer;
 use tercet_harness::redis::Redis;
 use tercet_harness::resp::{Reply, shown};
@@ -29,11 +29,23 @@ struct Both {
 
 impl Both {
     fn start() -> Option<Self> {
+        Self::start_over(Engine::Durable)
+    }
+
+    /// Starts a pair for each engine in turn, or none if Redis is not installed.
+    fn over_each_engine() -> impl Iterator<Item = Self> {
+        Engine::ALL.into_iter().filter_map(|engine| {
+            println!("comparing the engine {engine:?}");
+            Self::start_over(engine)
+        })
+    }
+
+    fn start_over(engine: Engine) -> Option<Self> {
         if skip_without("redis-server") {
             return None;
         }
         let redis = Redis::start(&["--proto-max-bulk-len", &VALUE_BYTES_MAX.to_string()]).unwrap();
-        let tercet = Tercet::start(VALUE_BYTES_MAX).unwrap();
+        let tercet = Tercet::start(engine, VALUE_BYTES_MAX).unwrap();
         let (to_redis, to_tercet) = (redis.connect().unwrap(), Peer::tcp(tercet.address).unwrap());
         Some(Self { redis: to_redis, tercet: to_tercet, servers: (redis, tercet) })
     }
@@ -147,7 +159,10 @@ fn shape(reply: &Reply) -> String {
 
 #[test]
 fn replies_have_the_types_of_redis_in_resp3() {
-    let Some(mut both) = Both::start() else { return };
+    Both::over_each_engine().for_each(compare_types);
+}
+
+fn compare_types(mut both: Both) {
     both.ask(&words("HELLO 3"));
     let mut wrong = Vec::new();
     for line in DATA.iter().chain(BLOCKING).chain(SERVER) {
@@ -212,8 +227,7 @@ fn mistakes(line: &str, junk: &[&str]) -> Vec<Vec<Vec<u8>>> {
     wrong
 }
 
-fn check_mistakes(prepare: fn(&mut Both), junk: &[&str]) {
-    let Some(mut both) = Both::start() else { return };
+fn check_mistakes(mut both: Both, prepare: fn(&mut Both), junk: &[&str]) {
     let mut wrong = Vec::new();
     let mut is_prepared = false;
     for command in DATA.iter().flat_map(|line| mistakes(line, junk)) {
@@ -237,13 +251,14 @@ fn check_mistakes(prepare: fn(&mut Both), junk: &[&str]) {
 #[test]
 #[ignore = "slow: sends thousands of commands to Tercet and to Redis"]
 fn mistakes_are_answered_as_by_redis_where_there_is_no_key() {
-    check_mistakes(|both| drop(both.ask(&words("FLUSHALL"))), &JUNK);
+    let Some(both) = Both::start() else { return };
+    check_mistakes(both, |both| drop(both.ask(&words("FLUSHALL"))), &JUNK);
 }
 
 #[test]
 #[ignore = "slow: sends thousands of commands to Tercet and to Redis"]
 fn mistakes_are_answered_as_by_redis_where_there_are_keys() {
-    check_mistakes(Both::refill, &JUNK[1..3]);
+    Both::over_each_engine().for_each(|both| check_mistakes(both, Both::refill, &JUNK[1..3]));
 }
 
 #[test]

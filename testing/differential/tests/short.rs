@@ -1,12 +1,23 @@
 //! Short differential runs with a fixed seed. The program `tercet-differential` makes the long ones.
 
+use tercet_differential::tercet::Engine;
 use tercet_differential::{Options, behaviour, run};
 use tercet_harness::tools::skip_without;
 
 #[test]
 #[ignore = "slow: sends thousands of commands to Tercet and to Redis"]
 fn replies_are_those_of_redis() {
-    let options = Options { commands: 5_000, seed: 1, tercet: None };
+    compare(Engine::Durable);
+}
+
+#[test]
+#[ignore = "slow: sends thousands of commands to Tercet and to Redis"]
+fn replies_of_a_cache_are_those_of_redis() {
+    compare(Engine::Cache);
+}
+
+fn compare(engine: Engine) {
+    let options = Options { commands: 5_000, seed: 1, tercet: None, engine };
     if skip_without("redis-server") {
         return;
     }

@@ -112,6 +112,8 @@ pub(crate) enum Violation {
     Copy,
     /// A standby with other settings was ready and did not take over, served past its settings, or did harm.
     Settings,
+    /// A cache gave a value that had been replaced or deleted.
+    Cache,
     /// A write ran although its client had given it up while it waited.
     Abandoned,
     /// The commands of a SQL transaction were lost, ran twice, in part, out of order, or without a commit.

@@ -7,11 +7,11 @@ use std::ops::Range;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use tercet_common::{PARTITIONS, WorkerId};
+use tercet_common::{Database, PARTITIONS, WorkerId};
 use tercet_config::{Config, PoolSizes, RingWorker, Secret};
 use tercet_worker::Config as WorkerConfig;
 
-use crate::clients::{archive, large};
+use crate::clients::{archive, caches, large};
 use crate::faults::Fault;
 use crate::os::network::ip;
 use crate::os::random::{chance, millis, pick, within};
@@ -85,6 +85,8 @@ pub(crate) struct Scenario {
     /// Whether the store has an archive. A cluster has one only in a scene or a story, or with large values and without
     /// operators' mistakes. `tercet serve` then has a `snapshot-dir` too.
     pub(crate) has_archive: bool,
+    /// Whether one database is a cache. A cluster has one only in its scene.
+    pub(crate) has_cache: bool,
     /// The plan for further sites, if the seed has any. In such a seed, each site has one shard.
     pub(crate) sites: Option<Plan>,
     /// The scarce limits that replace the frontends' default settings, or `None` to keep the defaults.
@@ -229,6 +231,7 @@ impl Scenario {
             has_outbox: false,
             has_one_database: false,
             has_archive: read_large_values && !has_mistakes && chance(0.75),
+            has_cache: false,
             sites,
             faults,
         }
@@ -265,6 +268,13 @@ impl Scenario {
             ClusterScene::OtherSettings => {
                 Self { has_archive: chance(0.4), ..self.with_defaults(frontends, 3, 1) }
             }
+            ClusterScene::Caches => Self {
+                has_cache: true,
+                read_leases: (0..frontends)
+                    .map(|_| Duration::from_millis(pick(&[0, 0, 100, 3_000])))
+                    .collect(),
+                ..self.with_defaults(frontends, 3, pick(&[1, 1, 2]))
+            },
         }
     }
 
@@ -320,6 +330,7 @@ impl Scenario {
             has_follower: false,
             has_one_database: true,
             has_archive: chance(0.4) || only == Some(Scene::Copy),
+            has_cache: only.map_or_else(|| chance(0.25), |scene| scene == Scene::Caches),
             sites: None,
             ..self
         }
@@ -513,6 +524,7 @@ impl Scenario {
             scrub_interval: self.scrub_interval,
             owner_cache_bytes: if self.has_owner_cache { defaults.owner_cache_bytes } else { 0 },
             read_lease: self.read_leases[machine % self.frontends],
+            cache_databases: Vec::from_iter(Database::new(caches::DATABASE).filter(|_| self.has_cache)),
             copy_page_keys_max: self
                 .sites
                 .as_ref()

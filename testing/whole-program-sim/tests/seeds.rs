@@ -145,6 +145,15 @@ fn long_the_mutants_of_the_outbox_are_caught() {
     }
 }
 
+#[test]
+#[ignore = "long: takes minutes"]
+fn long_a_cache_that_answers_past_its_lease_is_caught_in_a_cluster_and_on_one_database() {
+    for options in [&["--cluster-scene", "caches"][..], &["--serve", "--scene", "caches"]] {
+        let report = assert_is_noticed("cache-past-lease", options);
+        assert!(report.contains("violation Cache"), "{options:?}: {report}");
+    }
+}
+
 /// Checks that each story of shards passes, and fails with its mutants. The stories leave nothing to chance, so one seed is
 /// enough.
 #[test]

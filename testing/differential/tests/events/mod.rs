@@ -46,7 +46,10 @@ fn events(subscriber: &mut Peer, with_misses: bool) -> Vec<String> {
 type Commands = Vec<Vec<Vec<u8>>>;
 
 fn compare(prepare: fn(&mut Both), wrap: fn(Commands) -> Commands) {
-    let Some(mut both) = Both::start() else { return };
+    Both::over_each_engine().for_each(|both| compare_at(both, prepare, wrap));
+}
+
+fn compare_at(mut both: Both, prepare: fn(&mut Both), wrap: fn(Commands) -> Commands) {
     both.ask(&words("CONFIG SET notify-keyspace-events KEAnm"));
     let (redis, tercet) = &both.servers;
     let mut subscribers = [redis.connect().unwrap(), Peer::tcp(tercet.address).unwrap()];

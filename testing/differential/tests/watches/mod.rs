@@ -19,7 +19,10 @@ const IDLE_WRITES: &str = "
 #[test]
 #[ignore = "slow: sends thousands of commands to Tercet and to Redis"]
 fn each_command_aborts_the_same_watches_as_in_redis() {
-    let Some(mut both) = Both::start() else { return };
+    Both::over_each_engine().for_each(compare);
+}
+
+fn compare(mut both: Both) {
     let mut wrong = Vec::new();
     let lines = DATA.iter().copied().chain(EDGES.trim().lines()).chain(IDLE_WRITES.trim().lines());
     // These two differ on purpose.

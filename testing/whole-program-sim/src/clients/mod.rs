@@ -2,6 +2,7 @@
 //! sockets, and only their checks look at its disks.
 
 pub(crate) mod archive;
+pub(crate) mod caches;
 pub(crate) mod cold;
 pub(crate) mod connection;
 mod crowds;
@@ -73,6 +74,9 @@ pub(crate) fn start(run: &Arc<Run>) -> Arc<Subscribers> {
         if renewals::can_check(&run.scenario) {
             tokio::spawn(renewals::work(run.clone()));
         }
+    }
+    if run.scenario.has_cache {
+        caches::start(run);
     }
     if run.scenario.has_follower {
         tokio::spawn(follower::work(run.clone()));

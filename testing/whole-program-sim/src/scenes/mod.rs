@@ -1,5 +1,6 @@
 //! The scenes that are the same for a cluster and for [`tercet serve`](crate::sole), and their staging in a cluster.
 
+mod caches;
 pub(crate) mod copies;
 pub(crate) mod settings;
 
@@ -20,6 +21,8 @@ pub(crate) enum ClusterScene {
     Copy,
     /// A standby has other settings than the active frontend.
     OtherSettings,
+    /// One database is a cache, and each frontend is replaced while its clients still reach it.
+    Caches,
 }
 
 impl ClusterScene {
@@ -27,6 +30,7 @@ impl ClusterScene {
     pub(crate) fn of_seed(seed: u64) -> Option<Self> {
         match seed % 100 {
             33 => Some(Self::Copy),
+            58 => Some(Self::Caches),
             83 => Some(Self::OtherSettings),
             _ => None,
         }
@@ -35,6 +39,7 @@ impl ClusterScene {
     pub(crate) async fn perform(self, run: Arc<Run>) {
         let outcome = match self {
             Self::Copy => serve_copy(&run).await,
+            Self::Caches => caches::replace_frontends(&run).await,
             Self::OtherSettings => {
                 let program = |machine, adjust: settings::Adjustment| {
                     let mut config = run.scenario.frontend_config(machine);

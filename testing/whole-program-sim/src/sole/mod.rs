@@ -51,6 +51,8 @@ pub(crate) enum Scene {
     HandOver,
     /// The database fails over, and the holder does not notice.
     Strand,
+    /// The holder is stranded, and one database is a cache. A quarter of the other seeds have a cache too.
+    Caches,
     /// Several faults overlap.
     Storm,
     /// The database goes back to an earlier state while the processes run.
@@ -111,7 +113,7 @@ impl Stage {
             run.sleep_until_event(Duration::from_secs(1)).await;
             match only.unwrap_or_else(|| self.draw_scene()) {
                 Scene::HandOver => self.hand_over(holder).await,
-                Scene::Strand => {
+                Scene::Strand | Scene::Caches => {
                     let old = await_service(&self.run, holder).await?;
                     self.strand(holder, old, self.interrupt(Outage::Failover)).await;
                 }
@@ -133,6 +135,9 @@ impl Stage {
         note!("the faults have ended");
         run.calm.cancel();
         recovery::check(run, &subscribers, None).await;
+        if run.scenario.has_cache {
+            clients::caches::await_hit(run).await?;
+        }
         if only.map_or_else(|| chance(0.5), |it| it == Scene::OtherSettings) {
             self.stand_by_with_other_settings().await?;
         }
