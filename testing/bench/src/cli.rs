@@ -69,6 +69,7 @@ Examples:
   cargo run --release -p tercet-bench -- --only load,even,ycsb-a,counters,queues,sessions --setups defaults,redis-trio
   cargo run --release -p tercet-bench -- --only even,ycsb-a,counters,queues,sessions --setups serve,kvrocks --sync-ms 1
   cargo run --release -p tercet-bench -- --only jobs,neighbour --setups serve,postgres --sync-ms 1
+  cargo run --release -p tercet-bench -- --only cache-database --seconds 3
   cargo run --release -p tercet-bench -- --only cost --seconds 1200 --keys 100000
   cargo run --release -p tercet-bench -- --only many --sizes small --skip restore
   cargo run --release -p tercet-bench -- --only many --sizes small --setups archive --workloads backup,bulk,flush,replacement
@@ -97,7 +98,8 @@ pub(crate) struct Args {
     #[arg(long, value_name = "SIZE,…", value_delimiter = ',', default_value = "small,large")]
     pub(crate) sizes: Vec<Size>,
     /// Only these workloads, in rows that have several. The row many has disk, rates, dbsize, nothing,
-    /// backup, bulk, flush, failover, restart, replacement and restore [default: all]
+    /// backup, bulk, flush, failover, restart, replacement and restore. The row cache-database has 100B and
+    /// 50kB [default: all]
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     workloads: Vec<String>,
     /// Leave out these workloads
@@ -118,7 +120,7 @@ pub(crate) struct Args {
     /// Give Tercet deadlines of 10 to 30 s, for a disk that pauses. The pauses then show as latency
     #[arg(long)]
     pub(crate) patient: bool,
-    /// Scales the data of the rows many and neighbour and of the search rows, and the number of library jobs
+    /// Scales the data of the rows many and neighbour and of the search rows, the limit in cache-database, and the number of library jobs
     #[arg(long, value_name = "PERCENT", default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..))]
     scale: u16,
     /// Commands per second in the rows paced [default: 2000], many and soak [default: 1000], and

@@ -106,7 +106,7 @@ fn answers(shared: &Shared, input: &mut BytesMut, sent: &mut VecDeque<Instant>) 
                 }
             }
             // Commands still in flight at the end are not counted, unless they fail.
-            Reply::Absent => sections.last(section).failed(|| "a key was absent".to_owned()),
+            Reply::Absent => sections.last(section).failed(|| super::ABSENT.to_owned()),
             Reply::Error(text) => {
                 sections.last(section).failed(|| String::from_utf8_lossy(text).into_owned());
             }

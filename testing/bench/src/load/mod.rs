@@ -34,6 +34,8 @@ const DRAIN_DEADLINE: Duration = Duration::from_mins(1);
 pub(crate) const FILL_DEADLINE: Duration = Duration::from_hours(3);
 /// The length of the intervals of a [`Series`].
 pub(crate) const INTERVAL: Duration = Duration::from_secs(5);
+/// The text of the failure of a GET that has found no key.
+pub(crate) const ABSENT: &str = "a key was absent";
 const FILLING_CLIENTS: usize = 32;
 const FILLING_PIPELINE: usize = 32;
 /// The most bytes in flight, over all requests, while the store is filled.

@@ -1,6 +1,7 @@
 //! The table of all benchmark rows.
 
 mod applications;
+mod caches;
 mod cost;
 mod counts;
 mod faults;
@@ -46,6 +47,8 @@ pub(crate) struct Row {
 pub(crate) enum Does {
     /// A long load on all keys, compared with Redis.
     Lasting(Lasting, Option<Target>),
+    /// A database that is only a cache, to a Redis without persistence.
+    Caches(Target),
     /// Workloads of applications and job queue libraries, with targets for each and for their mean.
     Applications(&'static [Kind], [Target; 2]),
     /// Applications with a Redis follower, to without; and the lag of a second Tercet.
@@ -98,6 +101,7 @@ pub(crate) const ROWS: &[Row] = &[
     Row { name: "neighbour", says: "pgbench on the PostgreSQL of a busy tercet serve, to an idle one", does: Does::Neighbour },
     Row { name: "cost", says: "the log, transaction ids and traffic of tercet serve: idle, standby, jobs and sessions", does: Does::Cost },
     Row { name: "soak", says: "a steady mixed load and faults, in the production setup", does: Does::Soak },
+    Row { name: "cache-database", says: "GET and SET in a database that is only a cache, to a Redis that saves nothing", does: Does::Caches(AtLeast(0.8)) },
     Row { name: "applications", says: "common workloads, 32 clients", does: Does::Applications(&[Kind::Tercet4, Kind::Redis, Kind::RedisTrio], [AtLeast(0.3), AtLeast(0.5)]) },
     Row { name: "archive", says: "the same with an archive, to without", does: Does::Applications(&[Kind::Archiving, Kind::Tercet4], [AtLeast(0.85); 2]) },
     Row { name: "followers", says: "the same with a Redis follower, to without; the lag of a second Tercet", does: Does::Followers(AtLeast(0.85)) },
@@ -160,6 +164,7 @@ impl Row {
         let one = settings.span.warm_up + settings.span.lasting;
         let (starts, measurements) = match &self.does {
             Does::Lasting(..) => (3, 3 * settings.rounds),
+            Does::Caches(_) => (3, caches::MEASUREMENTS * settings.rounds),
             Does::Standby(Standby::Rate(_)) => (1, 6 * settings.rounds),
             Does::Scaling(_) => (20 * scaling::SHARDS.len(), scaling::SHARDS.len() * settings.rounds),
             Does::Followers(_) => (8, 1 + 21 * settings.rounds),
@@ -356,6 +361,7 @@ impl Bench<'_> {
         let is_long = matches!(
             row.does,
             Does::Lasting(..)
+                | Does::Caches(_)
                 | Does::ManyKeys
                 | Does::Listings(_)
                 | Does::Counts(_)
@@ -367,6 +373,7 @@ impl Bench<'_> {
         let mut report = Report { row: row.name, says: row.says, progress, ..Report::default() };
         let outcome = match &row.does {
             Does::Lasting(row, target) => Box::pin(self.lasting(*row, *target, &mut report)).await,
+            Does::Caches(target) => Box::pin(self.caches(*target, &mut report)).await,
             Does::Applications(systems, targets) => self.applications(systems, *targets, &mut report).await,
             Does::Scaling(target) => self.scaling(*target, &mut report).await,
             Does::Followers(target) => self.followers(*target, &mut report).await,
