@@ -99,7 +99,7 @@ async fn a_connection_without_a_valid_origin_is_closed_and_the_uplink_stays() {
     let peer = tercet_links::peer(&config, &listener.local_addr().unwrap().to_string()).unwrap();
     let server = tonic::transport::Server::builder().add_routes(routes(shared));
     tokio::spawn(server.serve_with_incoming(grpc::incoming(listener, None)));
-    let uplink = Uplink::connect(peer, true).await.unwrap();
+    let uplink = Uplink::connect(peer, true, Vec::new()).await.unwrap();
     for origin in [None, Some(Origin { id: "short".into(), ..Origin::default() })] {
         let mut tunnel = uplink.open(Open { origin, ..Open::default() }).unwrap();
         let frame = tunnel.frames.recv().await.unwrap();

@@ -744,7 +744,10 @@ async fn a_standby_is_no_way_around_protected_mode_or_the_secret() {
     assert!(rig.connect_from("192.0.2.1:1").closed().await.0.starts_with("-DENIED"));
     assert_eq!(rig.http("GET", "/v1/kv/k", b"").await.0, 403);
     let stranger = tercet_links::peer(&Config::new(Vec::new()), &rig.address).unwrap();
-    assert_eq!(Uplink::connect(stranger, true).await.err().unwrap().code(), tonic::Code::Unauthenticated);
+    assert_eq!(
+        Uplink::connect(stranger, true, Vec::new()).await.err().unwrap().code(),
+        tonic::Code::Unauthenticated
+    );
 }
 
 #[tokio::test]
