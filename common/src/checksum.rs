@@ -28,7 +28,7 @@ impl Row {
     /// The file that holds its body is left out, because that differs between workers.
     pub fn sum(&self) -> Checksum {
         let (Ballot { epoch, term, seq }, content) = (self.ballot, &self.content);
-        let kind = content.data_type().map_or(0, |data_type| data_type.code().into());
+        let kind = content.kind().into();
         let expiry = content.expires_at().map(|at| at.0.cast_unsigned());
         let header = Checksum::default().and_numbers([
             self.key.database().get().into(),
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn a_change_to_any_part_of_a_row_is_noticed() {
-        let changes: [fn(&mut Row); 12] = [
+        let changes: [fn(&mut Row); 13] = [
             |row| row.key = row.key.clone().within(Database::PAGES),
             |row| {
                 (row.key, row.content) = (Key::new(Database::ZERO, "a").unwrap(), Content::string("bc", None))
@@ -129,14 +129,21 @@ mod tests {
             |row| row.content = Content::Tombstone,
             |row| row.content = Content::string("d", None),
             |row| row.content = row.content.expiring(Some(UnixMillis(0))),
+            |row| row.content = row.content.clone().blessed(true),
             |row| {
-                row.content = Content::Value { data_type: DataType::Set, data: "c".into(), expires_at: None }
+                row.content = Content::Value {
+                    data_type: DataType::Set,
+                    data: "c".into(),
+                    expires_at: None,
+                    is_blessed: false,
+                }
             },
             |row| {
                 row.content = Content::Large {
                     data_type: DataType::String,
                     body: Body::new(body(1), 1),
                     expires_at: None,
+                    is_blessed: false,
                 }
             },
         ];

@@ -73,9 +73,14 @@ impl Row {
     /// The row as it is sent: an oversized inline value of format 1 is replaced by a [body](crate::body) reference.
     pub fn outlined(&self) -> Self {
         let content = match &self.content {
-            Content::Value { data_type, data, expires_at } if data.len() > INLINE_BYTES_MAX => {
+            Content::Value { data_type, data, expires_at, is_blessed } if data.len() > INLINE_BYTES_MAX => {
                 let body = Body::new(BodyId::in_row(self.ballot), data.len() as u64);
-                Content::Large { data_type: *data_type, body, expires_at: *expires_at }
+                Content::Large {
+                    data_type: *data_type,
+                    body,
+                    expires_at: *expires_at,
+                    is_blessed: *is_blessed,
+                }
             }
             _ => return self.clone(),
         };

@@ -197,6 +197,11 @@ impl Key {
         Self { bytes, ..*self }
     }
 
+    /// Returns a hash of the key's bytes, whatever its database. It differs between processes.
+    pub fn name_hash(&self) -> u32 {
+        self.print
+    }
+
     pub fn slot(&self) -> u16 {
         self.slot
     }

@@ -12,13 +12,15 @@ pub struct ListedKey {
     pub key: Key,
     pub data_type: DataType,
     pub expires_at: Option<UnixMillis>,
+    pub is_blessed: bool,
 }
 
 impl ListedKey {
     /// Builds the listing's entry for the row stored at `place`. Returns `None` if the row is a tombstone.
     pub fn of(row: &Row, place: (PartitionId, KeyHash)) -> Option<Self> {
         let data_type = row.content.data_type()?.shown();
-        Some(Self { place, key: row.key.clone(), data_type, expires_at: row.content.expires_at() })
+        let (expires_at, is_blessed) = (row.content.expires_at(), row.content.is_blessed());
+        Some(Self { place, key: row.key.clone(), data_type, expires_at, is_blessed })
     }
 
     pub fn is_live(&self, now: UnixMillis) -> bool {

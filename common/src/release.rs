@@ -1,5 +1,9 @@
 //! The upgrade window: which releases may run in one cluster with this one. Stored data has no such limit.
 
+/// The stored format that this build writes: see `worker/SCHEMA.md`. Frontends and workers tell it to each other, because
+/// the version of a build between two releases does not show it. Release 0.8.0 tells none.
+pub const STORED_FORMAT: u32 = 18;
+
 /// The beginnings of the versions that are outside the window. A build between two releases reports the version of the
 /// earlier one, and may lack features of the later one, so it counts as the earlier one.
 const TOO_OLD: [&str; 7] = ["0.1.", "0.2.", "0.3.", "0.4.", "0.5.", "0.6.", "0.7."];

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::cache::{Footprint, allocated};
-use crate::value::{Hash, Open};
+use crate::value::Open;
 use crate::{Ballot, Body, Checksum, Database, Key, UnixMillis, Value, VectorClock, pages};
 
 /// A version of a key as a put carries it, a replica stores it and a read returns it.
@@ -63,8 +63,8 @@ impl Row {
         };
         let key = self.key.moved_to(own.split_to(key.len()));
         let content = match &self.content {
-            Content::Value { data_type, expires_at, .. } => {
-                Content::Value { data_type: *data_type, data: own, expires_at: *expires_at }
+            &Content::Value { data_type, expires_at, is_blessed, .. } => {
+                Content::Value { data_type, data: own, expires_at, is_blessed }
             }
             bare @ (Content::Tombstone | Content::Large { .. } | Content::Open { .. }) => bare.clone(),
         };
@@ -111,17 +111,20 @@ pub enum Content {
         /// The absolute time at which the value expires, if it does. The partition's owner judges it, never a
         /// worker's clock.
         expires_at: Option<UnixMillis>,
+        /// Whether BLESS protects the key from eviction. The mark is stored with the type, and like the type it is never
+        /// changed by edits, but only by a whole new value.
+        is_blessed: bool,
     },
     /// A value whose bytes are kept apart: see [`crate::body`].
-    Large { data_type: DataType, body: Body, expires_at: Option<UnixMillis> },
+    Large { data_type: DataType, body: Body, expires_at: Option<UnixMillis>, is_blessed: bool },
     /// A decoded collection, as commands see it. It is [packed](Content::packed) before it is
     /// stored or sent.
-    Open { open: Arc<Open>, expires_at: Option<UnixMillis> },
+    Open { open: Arc<Open>, expires_at: Option<UnixMillis>, is_blessed: bool },
 }
 
 impl Content {
     pub fn string(data: impl Into<Bytes>, expires_at: Option<UnixMillis>) -> Self {
-        Self::Value { data_type: DataType::String, data: data.into(), expires_at }
+        Self::Value { data_type: DataType::String, data: data.into(), expires_at, is_blessed: false }
     }
 
     /// The length of the value, wherever its bytes are.
@@ -163,8 +166,8 @@ impl Content {
     /// unchanged.
     pub fn with_bytes(&self, data: Bytes) -> Self {
         match self {
-            Self::Large { data_type, expires_at, .. } => {
-                Self::Value { data_type: *data_type, data, expires_at: *expires_at }
+            &Self::Large { data_type, expires_at, is_blessed, .. } => {
+                Self::Value { data_type, data, expires_at, is_blessed }
             }
             content => content.clone(),
         }
@@ -192,7 +195,7 @@ impl Content {
     /// The stored form of an open value whose pages have been written for `key`.
     pub fn as_root(&self, key: &Key) -> Option<Self> {
         let (data_type, data) = self.open()?.root(key)?;
-        Some(Self::Value { data_type, data, expires_at: self.expires_at() })
+        Some(Self::Value { data_type, data, expires_at: self.expires_at(), is_blessed: self.is_blessed() })
     }
 
     /// Returns the decoded value if this content is open, and `None` if it is a tombstone or in its stored form.
@@ -206,6 +209,10 @@ impl Content {
     /// Finalises a collection that a command has changed: see [`Open::settle`]. `before` is the command's input.
     /// Returns the edits that lead from `before` to this content, or `None` if it cannot be described by edits.
     pub fn settle(&mut self, before: Option<&Self>) -> Option<Vec<u8>> {
+        self.settle_value(before).filter(|_| before.is_some_and(Self::is_blessed) == self.is_blessed())
+    }
+
+    fn settle_value(&mut self, before: Option<&Self>) -> Option<Vec<u8>> {
         if self.body().is_some() && self.body() == before.and_then(Self::body) {
             // Only the expiry changed, which needs no edit.
             return Some(Vec::new());
@@ -224,9 +231,9 @@ impl Content {
     /// value that [has some](Self::is_paged).
     pub fn packed(self) -> Self {
         match self {
-            Self::Open { open, expires_at } => {
+            Self::Open { open, expires_at, is_blessed } => {
                 let value = open.value();
-                Self::Value { data_type: value.data_type(), data: value.encode(), expires_at }
+                Self::Value { data_type: value.data_type(), data: value.encode(), expires_at, is_blessed }
             }
             stored => stored,
         }
@@ -253,25 +260,53 @@ impl Content {
         }
     }
 
+    pub fn is_blessed(&self) -> bool {
+        match self {
+            Self::Tombstone => false,
+            Self::Value { is_blessed, .. }
+            | Self::Large { is_blessed, .. }
+            | Self::Open { is_blessed, .. } => *is_blessed,
+        }
+    }
+
+    /// Returns this content with or without the mark of BLESS. A tombstone stays as it is.
+    pub fn blessed(mut self, is_blessed: bool) -> Self {
+        match &mut self {
+            Self::Tombstone => {}
+            Self::Value { is_blessed: mark, .. }
+            | Self::Large { is_blessed: mark, .. }
+            | Self::Open { is_blessed: mark, .. } => *mark = is_blessed,
+        }
+        self
+    }
+
+    /// Returns this content with the expiry and the blessing of `other`, which is another form of the same value.
+    pub fn in_place_of(&self, other: &Self) -> Self {
+        self.expiring(other.expires_at()).blessed(other.is_blessed())
+    }
+
+    /// Returns the [number](DataType::kind) under which the type and the blessing are stored and sent, or 0 for a
+    /// tombstone.
+    pub fn kind(&self) -> u8 {
+        self.data_type().map_or(0, |data_type| data_type.kind(self.is_blessed()))
+    }
+
     /// Whether the value has expired but no tombstone has replaced it yet.
     pub fn is_expired(&self, now: UnixMillis) -> bool {
         self.expires_at().is_some() && !self.is_live(now)
     }
 
-    /// Whether this content is a hash with a field that is live at `from` and expired at `to`. It waits for no
+    /// Whether this content is a hash or a set with an element that is live at `from` and expired at `to`. It waits for no
     /// page, and returns `true` if it would need one.
     pub fn may_lose_fields(&self, from: UnixMillis, to: UnixMillis) -> bool {
-        let loses_fields = |hash: &Hash| {
-            hash.next_expiry().is_some_and(|at| at.is_over(to)) && hash.len(from) != hash.len(to)
-        };
         let look = || match self {
-            Self::Value { data, .. } => {
-                matches!(Value::decode(DataType::Hash, data), Ok(Value::Hash(hash)) if loses_fields(&hash))
+            Self::Value { data_type, data, .. } => {
+                Value::decode(*data_type, data).is_ok_and(|value| value.loses_elements(from, to))
             }
-            Self::Open { open, .. } => matches!(open.value(), Value::Hash(hash) if loses_fields(hash)),
+            Self::Open { open, .. } => open.value().loses_elements(from, to),
             Self::Tombstone | Self::Large { .. } => false,
         };
-        from < to && self.data_type() == Some(DataType::Hash) && pages::inline(look).unwrap_or(true)
+        from < to && self.may_have_expiring_elements() && pages::inline(look).unwrap_or(true)
     }
 
     /// Whether a client sees a value at `now`.
@@ -328,9 +363,23 @@ data_types! {
     Bloom = 9, "MBbloom--", "bf.scandump", (b'd', "bf.add");
 }
 
+/// The bit that is added to the code of a type for a blessed key. The codes of all types stay below it.
+const BLESSED: u8 = 16;
+
 impl DataType {
     pub const fn code(self) -> u8 {
         self as u8
+    }
+
+    /// Returns the code of the type, plus 16 for a blessed key. Release 0.8.0 refuses the latter as an unknown type.
+    pub const fn kind(self, is_blessed: bool) -> u8 {
+        if is_blessed { self.code() | BLESSED } else { self.code() }
+    }
+
+    /// Splits a number from [`Self::kind`] into the type and whether the key is blessed.
+    pub fn from_kind(kind: impl TryInto<u8>) -> Option<(Self, bool)> {
+        let kind = kind.try_into().ok()?;
+        Some((Self::from_code(kind & !BLESSED)?, kind & BLESSED != 0))
     }
 
     /// The type that clients see.
@@ -369,6 +418,46 @@ mod tests {
                 let row =
                     Row { key, ballot: Ballot::ZERO, clock: VectorClock::new(), content, checksum: None };
                 assert_eq!(row.detached(), row);
+            }
+        }
+    }
+
+    #[test]
+    fn every_type_can_be_told_apart_from_its_blessing() {
+        for data_type in (0..=u8::MAX).filter_map(DataType::from_code) {
+            for is_blessed in [false, true] {
+                assert_eq!(DataType::from_kind(data_type.kind(is_blessed)), Some((data_type, is_blessed)));
+            }
+        }
+        for kind in [-1, 0, 16, 33, 257] {
+            assert_eq!(DataType::from_kind(kind), None);
+        }
+    }
+
+    fn set(members: &[(&'static str, Option<i64>)]) -> Content {
+        let mut set = crate::value::Set::default();
+        members.iter().for_each(|(member, at)| _ = set.insert_until((*member).into(), at.map(UnixMillis)));
+        Content::Open { open: Open::made(Value::Set(set)).into(), expires_at: None, is_blessed: false }
+    }
+
+    #[test]
+    fn edits_keep_a_blessing_and_cannot_change_it() {
+        let mut before = set(&[("a", None)]).blessed(true);
+        before.settle(None);
+        assert_eq!(before.clone().settle(Some(&before)), Some(Vec::new()));
+        assert_eq!(before.clone().blessed(false).settle(Some(&before)), None);
+        let stored = before.packed().expiring(Some(UnixMillis(1)));
+        assert!(stored.replayed(b"").unwrap().is_blessed());
+    }
+
+    #[test]
+    fn a_set_loses_a_member_only_across_its_expiry() {
+        let (lasting, timed) = (set(&[("a", None)]), set(&[("a", None), ("b", Some(5))]));
+        for (content, expires) in [(lasting, false), (timed, true)] {
+            for form in [content.clone().packed(), content] {
+                let loses = |from, to| form.may_lose_fields(UnixMillis(from), UnixMillis(to));
+                assert_eq!(form.may_have_expiring_elements(), expires);
+                assert_eq!([loses(1, 5), loses(5, 6), loses(6, 9)], [false, expires, false]);
             }
         }
     }

@@ -235,16 +235,12 @@ fn is_numbered(key: &Key) -> bool {
 
 impl From<Row> for v1::Row {
     fn from(row: Row) -> Self {
-        let expires_at = row.content.expires_at();
+        let (expires_at, kind) = (row.content.expires_at(), u32::from(row.content.kind()));
         let (data_type, data, body) = match row.content {
             Content::Tombstone => (TOMBSTONE, Bytes::new(), None),
-            Content::Open { open, .. } => {
-                (u32::from(open.value().data_type().code()), open.value().encode(), None)
-            }
-            Content::Value { data_type, data, .. } => (u32::from(data_type.code()), data, None),
-            Content::Large { data_type, body, .. } => {
-                (APART + u32::from(data_type.code()), Bytes::new(), Some(body.into()))
-            }
+            Content::Open { open, .. } => (kind, open.value().encode(), None),
+            Content::Value { data, .. } => (kind, data, None),
+            Content::Large { body, .. } => (APART + kind, Bytes::new(), Some(body.into())),
         };
         Self {
             key: row.key.bytes(),
@@ -263,10 +259,7 @@ impl From<Row> for v1::Row {
 impl TryFrom<v1::Row> for Row {
     type Error = WireError;
     fn try_from(row: v1::Row) -> Result<Self, WireError> {
-        let data_type = |code: u32| {
-            let known = u8::try_from(code).ok().and_then(DataType::from_code);
-            known.ok_or(WireError::DataType(row.data_type))
-        };
+        let split = |kind: u32| DataType::from_kind(kind).ok_or(WireError::DataType(row.data_type));
         let expires_at = row.expires_at_ms.map(UnixMillis);
         let (key, code) = match row.data_type.checked_sub(IN_DATABASE) {
             None => (Key::new(Database::ZERO, row.key)?, row.data_type),
@@ -276,9 +269,13 @@ impl TryFrom<v1::Row> for Row {
             TOMBSTONE => Content::Tombstone,
             code if code > APART => {
                 let body = row.body.ok_or(WireError::Missing("body"))?.try_into()?;
-                Content::Large { data_type: data_type(code - APART)?, body, expires_at }
+                let (data_type, is_blessed) = split(code - APART)?;
+                Content::Large { data_type, body, expires_at, is_blessed }
             }
-            code => Content::Value { data_type: data_type(code)?, data: row.data, expires_at },
+            code => {
+                let (data_type, is_blessed) = split(code)?;
+                Content::Value { data_type, data: row.data, expires_at, is_blessed }
+            }
         };
         Ok(Self {
             key,

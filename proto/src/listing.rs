@@ -47,10 +47,10 @@ pub fn keys_to_wire<'a>(keys: impl ExactSizeIterator<Item = &'a ListedKey> + Clo
     let mut data_types = BytesMut::with_capacity(len);
     let mut bytes = BytesMut::with_capacity(keys.clone().map(|key| key.key.as_bytes().len()).sum());
     let mut key_lengths = Vec::with_capacity(len);
-    for ListedKey { place: (partition, hash), key, data_type, .. } in keys.clone() {
+    for ListedKey { place: (partition, hash), key, data_type, is_blessed, .. } in keys.clone() {
         places.put_u16(partition.get());
         places.put_slice(&hash.0);
-        data_types.put_u8(data_type.code());
+        data_types.put_u8(data_type.kind(*is_blessed));
         bytes.put_slice(key.as_bytes());
         key_lengths.push(key.as_bytes().len() as u32);
     }
@@ -82,10 +82,13 @@ pub fn keys_from_wire(wire: v1::ScanKeys, database: Database) -> Result<Vec<List
     let mut keys = Vec::with_capacity(len);
     for (at, [high, low, hash @ ..]) in places.iter().enumerate() {
         let key = take(&mut bytes, key_lengths[at]).ok_or(WireError::Malformed("lengths of keys"))?;
+        let (data_type, is_blessed) =
+            DataType::from_kind(data_types[at]).ok_or(WireError::DataType(data_types[at].into()))?;
         keys.push(ListedKey {
             place: (partition_from_wire(u16::from_be_bytes([*high, *low]).into())?, KeyHash(*hash)),
             key: Key::new(database, key)?,
-            data_type: data_type_from_wire(data_types[at].into())?,
+            data_type,
+            is_blessed,
             expires_at: expires_at_ms.get(at).filter(|at| **at != NEVER).map(|at| UnixMillis(*at)),
         });
     }
@@ -111,7 +114,7 @@ mod tests {
             let key = Key::new(database, "k".repeat(n)).unwrap();
             let data_type = [DataType::String, DataType::Hash, DataType::Stream][n];
             let place = (PartitionId::new(n as u16 * 500).unwrap(), key.hash());
-            ListedKey { place, key, data_type, expires_at: at.map(UnixMillis) }
+            ListedKey { place, key, data_type, expires_at: at.map(UnixMillis), is_blessed: n == 1 }
         };
         expiries.iter().enumerate().map(key).collect()
     }

@@ -71,10 +71,13 @@ fn partition() -> impl Strategy<Value = PartitionId> {
 }
 
 fn content() -> impl Strategy<Value = Content> {
-    let value = (bytes(), any::<Option<i64>>()).prop_map(|(data, expires_at)| Content::Value {
-        data_type: DataType::String,
-        data,
-        expires_at: expires_at.map(UnixMillis),
+    let value = (bytes(), any::<Option<i64>>(), any::<bool>()).prop_map(|(data, expires_at, is_blessed)| {
+        Content::Value {
+            is_blessed,
+            data_type: DataType::String,
+            data,
+            expires_at: expires_at.map(UnixMillis),
+        }
     });
     prop_oneof![Just(Content::Tombstone), value]
 }
@@ -103,7 +106,8 @@ fn request() -> impl Strategy<Value = ReplicaRequest> {
             .prop_map(|(partition, promise)| ReplicaRequest::Prepare { partition, promise }),
         row().prop_map(|row| ReplicaRequest::Put { row }),
         (row(), body()).prop_map(|(row, body)| {
-            let content = Content::Large { data_type: DataType::Hash, body, expires_at: None };
+            let content =
+                Content::Large { data_type: DataType::Hash, body, expires_at: None, is_blessed: false };
             ReplicaRequest::Put { row: Row { content, ..row } }
         }),
         (epoch(), key(), any::<bool>()).prop_map(|(epoch, key, digest)| ReplicaRequest::Get {

@@ -167,6 +167,7 @@ pub(crate) async fn probe(
                 work_fails,
                 is_short_of_disk: usage.is_short_of_disk,
                 limit: usage.limit.map(limit::to_wire),
+                stored_format: tercet_common::release::STORED_FORMAT,
                 space,
             });
         });

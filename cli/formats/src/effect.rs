@@ -15,13 +15,12 @@ use crate::shown;
 const STRING_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 /// The commands that Tercet lacks and that change only the key in their first argument: those of arrays,
-/// compressed bitmaps, path hashes, expiring members, vector sets and dictionaries of suggestions.
+/// compressed bitmaps, path hashes, vector sets and dictionaries of suggestions.
 #[rustfmt::skip]
 const OF_FIRST_KEY: &[&str] = &[
     "ardel", "ardelrange", "arinsert", "armset", "arring", "arseek", "arset",
     "bitconvert",
     "phdel", "phmset", "phpathdel", "phset",
-    "saddex", "sexpire", "sexpireat", "spersist", "spexpire", "spexpireat",
     "vadd", "vrem", "vsetattr",
     "ft.sugadd", "ft.sugdel",
 ];
@@ -93,7 +92,7 @@ impl Effect {
             (b"function", _) => Some(Self::Function),
             (b"eval" | b"evalsha" | b"fcall", _) => Some(Self::Script),
             (b"multi" | b"exec" | b"ping" | b"replconf" | b"publish" | b"spublish", _) => Some(Self::None),
-            (b"bless" | b"script" | b"cluster", _) => Some(Self::None),
+            (b"script" | b"cluster", _) => Some(Self::None),
             (_, [key, ..]) if changes_only_first_key(name) => Some(Self::Unsupported {
                 keys: vec![key.clone()],
                 reason: format!("it was written by the command {}, which Tercet does not have", shown(name)),

@@ -42,10 +42,25 @@ pub struct Record {
     pub key: Bytes,
     pub value: Value,
     pub expires_at: Option<UnixMillis>,
+    /// Whether BLESS protects the key from eviction.
+    pub is_blessed: bool,
 }
 
 impl Record {
-    /// Whether the key, or every field of it, has expired.
+    pub fn new(database: u64, key: Bytes, entry: tercet_commands::Entry) -> Self {
+        Self { database, key, value: entry.value, expires_at: entry.expires_at, is_blessed: entry.is_blessed }
+    }
+
+    /// Returns the value with its expiry and its blessing. The copy is cheap.
+    pub fn to_entry(&self) -> tercet_commands::Entry {
+        tercet_commands::Entry {
+            value: self.value.clone(),
+            expires_at: self.expires_at,
+            is_blessed: self.is_blessed,
+        }
+    }
+
+    /// Whether the key, or every element of it, has expired.
     pub fn has_expired(&self, now: UnixMillis) -> bool {
         self.expires_at.is_some_and(|at| at.has_come(now)) || self.value.is_gone(now)
     }

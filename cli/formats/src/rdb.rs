@@ -61,7 +61,7 @@ impl<'a, R: Read> Reader<'a, R> {
 
     /// Reads the next entry. Returns `None` at the end of the file, after verifying the checksum.
     pub fn entry(&mut self) -> anyhow::Result<Option<Entry>> {
-        let mut expires_at = None;
+        let (mut expires_at, mut is_blessed) = (None, false);
         loop {
             let database = self.database;
             match self.item()? {
@@ -72,8 +72,11 @@ impl<'a, R: Read> Reader<'a, R> {
                 Item::Select(database) => self.database = database,
                 Item::HashTemplate(id, names) => drop(self.templates.insert(id, names)),
                 Item::Expiry(at) => expires_at = Some(at),
+                Item::Blessing => is_blessed = true,
                 Item::Key(key, value) => {
-                    return self.with_member_expiries(Record { database, key, value, expires_at }).map(Some);
+                    return self
+                        .with_member_expiries(Record { database, key, value, expires_at, is_blessed })
+                        .map(Some);
                 }
                 Item::ForeignKey(key, foreign) => {
                     return Ok(Some(Entry::Skipped { database, key, reason: foreign.to_string() }));
@@ -85,7 +88,7 @@ impl<'a, R: Read> Reader<'a, R> {
         }
     }
 
-    /// Completes a key with the expiries of its members, which KeyDB writes behind it. Only a hash can take them.
+    /// Completes a key with the expiries of its members, which KeyDB writes behind it. A sorted set cannot take them.
     fn with_member_expiries(&mut self, mut record: Record) -> anyhow::Result<Entry> {
         while file::is_member_expiry(self.input.peek(file::MEMBER_EXPIRY_START_BYTES)?)
             && let Item::MemberExpiry(name, at) = self.item()?
@@ -163,7 +166,12 @@ fn expire_member(value: &mut Value, name: Bytes, at: UnixMillis) -> bool {
             }
             true
         }
-        Value::Set(set) => !set.contains(&name),
+        Value::Set(set) => {
+            if set.contains(&name) {
+                set.insert_until(name, Some(at));
+            }
+            true
+        }
         Value::SortedSet(set) => set.score(&name).is_none(),
         _ => true,
     }

@@ -34,8 +34,7 @@ fn rdb(keys: &[(&str, &str, Option<i64>)]) -> Vec<u8> {
         file::push_key(
             &mut out,
             key.as_bytes(),
-            &Value::String(value.to_string().into()),
-            at.map(UnixMillis),
+            &tercet_commands::Entry::string(value.to_string(), at.map(UnixMillis)),
         );
     }
     [out, vec![file::END]].concat()
@@ -89,10 +88,8 @@ fn store(files: &[&[u8]]) -> Store {
     let mut store = Store::default();
     for entry in entries(files) {
         let Entry::Record(record) = entry else { panic!("{entry:?}") };
-        let Record { key, value, expires_at, .. } = *record;
-        store
-            .entries
-            .insert(Key::new(Store::DATABASE, key).unwrap(), tercet_commands::Entry { value, expires_at });
+
+        store.entries.insert(Key::new(Store::DATABASE, record.key.clone()).unwrap(), record.to_entry());
     }
     store
 }
@@ -151,7 +148,7 @@ fn an_aof_is_refused_at_a_command_whose_keys_are_not_known() {
     }
     assert_eq!(contents(&[&aof("TS.ADD t 1 1; ARSET a 0 x; MSET b 1 c")]), "0:a? 0:b? 0:c? 0:t?");
     let newest = "SET a 1; BLESS SET a NO-EVICT; SADD s m; SPEXPIREAT s 9 MEMBERS 1 m; PHSET p x f v";
-    assert_eq!(contents(&[&aof(newest)]), "0:a=1 0:p? 0:s?");
+    assert_eq!(contents(&[&aof(newest)]), "0:a=1 0:p? 0:s=…");
     assert_eq!(contents(&[&aof("ZADD a 1 m; ZUNIONSTORE b 1 a NEW")]), "0:a=… 0:b?");
 }
 

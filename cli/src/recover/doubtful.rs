@@ -162,7 +162,12 @@ impl Files<'_> {
                 missing.insert((Writer::new(file)?, Saved { doubt: *doubt, path, keys: 0 }))
             }
         };
-        writer.key(database.into(), key.as_bytes(), &value, content.expires_at())?;
+        let entry = tercet_commands::Entry {
+            value,
+            expires_at: content.expires_at(),
+            is_blessed: content.is_blessed(),
+        };
+        writer.key(database.into(), key.as_bytes(), &entry)?;
         saved.keys += 1;
         Ok(true)
     }

@@ -97,10 +97,12 @@ impl Survivors {
             .then_some(Fate::Outdated)
     }
 
-    /// Returns the row of the field-expiry flag, if its partition is lost or outdated and it must be set again.
-    /// Frontends look for hashes with expired fields only if this key exists.
-    pub(super) fn field_expiry(&self) -> Option<Row> {
-        let key = names::field_expiry();
-        self.fate(key.partition()).map(|_| self.new_row(key, Content::string("", None)))
+    /// Returns the rows of the markers whose partitions are lost or outdated, so that they must be set again.
+    /// Frontends look for expired elements and for blessed keys only if these exist.
+    pub(super) fn markers(&self) -> impl Iterator<Item = Row> {
+        let lost = [names::field_expiry(), names::blessings()]
+            .into_iter()
+            .filter(|key| self.fate(key.partition()).is_some());
+        lost.map(|key| self.new_row(key, Content::string("", None)))
     }
 }

@@ -155,7 +155,7 @@ impl Plan {
             survivors.put(markers).await?;
             survivors.put(head).await?;
         }
-        survivors.put(layout.rows.into_iter().chain(survivors.field_expiry()).collect()).await?;
+        survivors.put(layout.rows.into_iter().chain(survivors.markers()).collect()).await?;
         let unsettled = unsettled.into_inner();
         let settle = async |partition| {
             if unsettled.contains(&partition) {

@@ -82,7 +82,7 @@ fn paged(name: &str, writer: u64) -> (Content, Vec<(Key, Content)>) {
         true
     });
     let (data_type, data) = written.finish().unwrap().root(&key(name)).unwrap();
-    (Content::Value { data_type, data, expires_at: None }, pages)
+    (Content::Value { data_type, data, expires_at: None, is_blessed: false }, pages)
 }
 
 fn doubts(findings: &Findings) -> Vec<(Doubt, &str)> {
@@ -359,7 +359,12 @@ async fn damage_is_repaired_or_reported() {
     }
     // Each disk has one piece.
     let body = Body::new(BodyId::new(Incarnation(7), 1), 1_200_000);
-    let large = Content::Large { data_type: tercet_common::DataType::String, body, expires_at: None };
+    let large = Content::Large {
+        data_type: tercet_common::DataType::String,
+        body,
+        expires_at: None,
+        is_blessed: false,
+    };
     rig.put(&[0], key("{t}large"), 1, large.clone()).await;
     for nth in 0..body.pieces() {
         let at = PieceOf { place: place("{t}large"), body, nth };

@@ -274,6 +274,7 @@ mod tests {
             ("follower-backlog-bytes", "16MiB"),
             ("follower-json", "yes"),
             ("follower-field-expiry", "yes"),
+            ("follower-member-expiry", "yes"),
             ("outbox", "postgres://shop@db/shop"),
             ("outbox-user", "jobs"),
             ("redis-version", "8.0.0"),

@@ -27,6 +27,8 @@ const PLAIN_DATABASES: [u8; 3] = [0, 1, 2];
 /// The database that gets commands of every kind.
 const RICH_DATABASE: u8 = 9;
 const FIELD_EXPIRY: [&str; 6] = ["HEXPIRE", "HEXPIREAT", "HPEXPIRE", "HPEXPIREAT", "HGETEX", "HSETEX"];
+/// The commands whose effects only a follower with `follower-member-expiry` can hold.
+const OF_REDIS_8_12: [&str; 6] = ["BLESS", "SADDEX", "SEXPIRE", "SEXPIREAT", "SPEXPIRE", "SPEXPIREAT"];
 /// The number of batches in a round of writes: one for each group of the grammar.
 const BATCHES: usize = tercet_differential::grammar::GROUPS.len();
 /// The pause between two polls, which leaves the processors to the clusters.
@@ -125,7 +127,9 @@ impl Writer {
             let is_unfit = if database == RICH_DATABASE {
                 name == "COPY" || name == "MOVE"
             } else {
-                name == "XNACK" || (!self.redis_has_field_expiry && FIELD_EXPIRY.contains(&name.as_str()))
+                name == "XNACK"
+                    || OF_REDIS_8_12.contains(&name.as_str())
+                    || (!self.redis_has_field_expiry && FIELD_EXPIRY.contains(&name.as_str()))
             };
             if !is_unfit {
                 return command;

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use redis::{Cmd, cmd};
+use tercet_commands::generic::bless::NO_EVICT;
 use tercet_commands::{double, rdb};
 use tercet_common::value::{Stream, StreamCounters, StreamId};
 use tercet_common::{UnixMillis, Value};
@@ -25,11 +26,13 @@ pub(super) enum Existing {
     Keep,
 }
 
-/// Returns a single SET or RESTORE that stores the record, or `None` for a collection that is too large for one
+/// Returns a single SET or RESTORE that stores the record, or `None` for a value that is too large for one
 /// command.
 pub(super) fn whole(record: &Record, value_bytes_max: usize, existing: Existing) -> Option<Cmd> {
     let expires_at = record.expires_at.map(|at| at.0);
-    if let Value::String(bytes) = &record.value {
+    if let Value::String(bytes) = &record.value
+        && !record.is_blessed
+    {
         return Some(on(
             "SET",
             &record.key,
@@ -39,7 +42,10 @@ pub(super) fn whole(record: &Record, value_bytes_max: usize, existing: Existing)
     let payload = rdb::dump(&record.value);
     let fits = payload.len() <= value_bytes_max / UNPACKED_RATIO;
     let replace = (existing == Existing::Replace).then_some("REPLACE");
-    fits.then(|| on("RESTORE", &record.key, (expires_at.unwrap_or(0), &payload[..], replace, "ABSTTL")))
+    let blessing = record.is_blessed.then_some(NO_EVICT);
+    fits.then(|| {
+        on("RESTORE", &record.key, (expires_at.unwrap_or(0), &payload[..], replace, "ABSTTL", blessing))
+    })
 }
 
 /// Returns the commands that build a value piece by piece under `key`, which must not exist.
@@ -47,7 +53,12 @@ pub(super) fn in_pieces<'a>(value: &'a Value, key: &'a [u8], now: UnixMillis) ->
     match value {
         Value::String(_) | Value::Rope(_) => batched("SET", key, std::iter::once([value.encode()])),
         Value::List(list) => batched("RPUSH", key, list.iter().map(|item| [item])),
-        Value::Set(set) => batched("SADD", key, set.iter().map(|member| [member])),
+        Value::Set(set) => {
+            let expiries = set
+                .with_expiries()
+                .filter_map(|(member, at)| Some(on("SPEXPIREAT", key, (at?.0, "MEMBERS", 1, &member[..]))));
+            Box::new(batched("SADD", key, set.as_of(now).iter().map(|member| [member])).chain(expiries))
+        }
         Value::SortedSet(set) => {
             let members = set.iter().map(|(member, score)| [double::format(score.get()).into(), member]);
             batched("ZADD", key, members)

@@ -10,7 +10,7 @@ use redis::cmd;
 use tercet_cli::address;
 use tercet_cli::args::ClientTlsArgs;
 use tercet_cli::exit::Unreached;
-use tercet_common::{UnixMillis, Value};
+use tercet_common::UnixMillis;
 use tercet_formats::{Dataset, Entry, Part, Record};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -415,10 +415,10 @@ impl Unread {
     }
 }
 
-/// Returns an expiry of a key or of one of its fields that is below [`EXPIRY_MIN`], with the words that tell which.
+/// Returns an expiry of a key or of one of its elements that is below [`EXPIRY_MIN`], with the words that tell which.
 fn implausible_expiry(record: &Record) -> Option<(&'static str, UnixMillis)> {
-    let of_field = if let Value::Hash(hash) = &record.value { hash.next_expiry() } else { None };
-    let expiries = [("its", record.expires_at), ("a field's", of_field)];
+    let element = if record.value.has_expiring_members() { "a member's" } else { "a field's" };
+    let expiries = [("its", record.expires_at), (element, record.value.next_expiry())];
     expiries.into_iter().find_map(|(part, at)| Some((part, at.filter(|at| *at < EXPIRY_MIN)?)))
 }
 

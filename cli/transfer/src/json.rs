@@ -19,6 +19,8 @@ struct Line<'a> {
     r#type: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at: Option<i64>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    blessed: bool,
     value: Contents<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
     stream: Option<StreamState>,
@@ -40,6 +42,7 @@ impl<W: Write> Sink for Lines<W> {
             key: Text(record.key.clone()),
             r#type: record.value.data_type().name(),
             expires_at: record.expires_at.map(|at| at.0),
+            blessed: record.is_blessed,
             value: Contents(&record.value, self.began),
             stream: if let Value::Stream(stream) = &record.value { StreamState::of(stream) } else { None },
         };
@@ -54,7 +57,7 @@ impl<W: Write> Sink for Lines<W> {
     }
 }
 
-/// A value to be serialized as JSON. Hash fields that have expired by the given time are left out.
+/// A value to be serialized as JSON. Fields and members that have expired by the given time are left out.
 struct Contents<'a>(&'a Value, UnixMillis);
 
 impl Serialize for Contents<'_> {
@@ -62,7 +65,13 @@ impl Serialize for Contents<'_> {
         match self.0 {
             Value::String(_) | Value::Rope(_) => Text(self.0.encode()).serialize(out),
             Value::List(list) => out.collect_seq(list.iter().map(Text)),
-            Value::Set(set) => out.collect_seq(set.iter().map(Text)),
+            Value::Set(set) if !set.has_expiries() => out.collect_seq(set.iter().map(Text)),
+            Value::Set(set) => {
+                out.collect_seq(set.as_of(self.1).to_set().with_expiries().map(|(member, at)| match at {
+                    Some(at) => json!([Text(member), at.0]),
+                    None => json!(Text(member)),
+                }))
+            }
             Value::Hash(hash) => {
                 out.collect_seq(hash.iter(self.1).map(|(name, field)| match field.expires_at {
                     Some(at) => json!([Text(name), Text(field.value), at.0]),

@@ -9,7 +9,7 @@ use super::snapshot::Sink;
 
 impl Sink for Writer {
     fn record(&mut self, record: &Record) -> io::Result<()> {
-        self.key(record.database, &record.key, &record.value, record.expires_at)
+        self.key(record.database, &record.key, &record.to_entry())
     }
 
     fn media_type(&mut self, record: &[u8]) -> io::Result<()> {

@@ -20,6 +20,8 @@ const GONE: &str = "NOSNAPSHOT";
 /// One key in a page of a snapshot: its database, name, expiry in Unix milliseconds and DUMP payload. The payload is
 /// empty if the value must be read in parts.
 type Dumped = (u64, Vec<u8>, Option<i64>, Vec<u8>);
+/// The number of fields in [`Dumped`]. A blessed key has one more.
+const DUMPED_FIELDS: usize = 4;
 
 /// The reply to `SNAPSHOT BEGIN`: the snapshot's id, its moment in Unix milliseconds, and the ranges of slots that it
 /// covers.
@@ -122,9 +124,13 @@ impl Snapshot {
         let Some((nth, page)) = next else { return Ok(()) };
         frontends.rotate_left(nth + 1);
         let cursor = frontends.back_mut().expect("one was found");
-        let (is_last, keys, media_types): (bool, Vec<Dumped>, Vec<Vec<u8>>) =
+        let (is_last, keys, media_types): (bool, Vec<redis::Value>, Vec<Vec<u8>>) =
             cursor.call(client, cmd("SNAPSHOT").arg("READ").arg(&cursor.id).arg(page).arg("PARTS"))?;
-        for (index, (database, key, expires_at, payload)) in keys.into_iter().enumerate() {
+        for (index, fields) in keys.into_iter().enumerate() {
+            let mut fields = Vec::<redis::Value>::from_redis_value(fields)?;
+            let is_blessed = fields.len() > DUMPED_FIELDS;
+            fields.truncate(DUMPED_FIELDS);
+            let (database, key, expires_at, payload) = Dumped::from_redis_value(redis::Value::Array(fields))?;
             if !selection.has(&key) {
                 continue;
             }
@@ -144,6 +150,7 @@ impl Snapshot {
                 key: key.into(),
                 value,
                 expires_at: expires_at.map(UnixMillis),
+                is_blessed,
             })?;
             self.keys_read += 1;
         }

@@ -1,5 +1,6 @@
 //! Transfers between real Redis servers, files, and Tercet's gateway over the in-memory engine.
 
+mod blessings;
 mod clocks;
 mod import;
 mod json;

@@ -219,7 +219,13 @@ fn difference(a: &Record, b: &Record, expiry_tolerance: u64, now: UnixMillis) ->
         (a, b) if a.data_type().name() != b.data_type().name() => return Some("type"),
         (Value::String(a), Value::String(b)) => without_cached_count(a) == without_cached_count(b),
         (Value::List(a), Value::List(b)) => a.iter().eq(b.iter()),
-        (Value::Set(a), Value::Set(b)) => a.len() == b.len() && a.iter().all(|member| b.contains(&member)),
+        (Value::Set(a), Value::Set(b)) => {
+            let (a, b) = (a.as_of(now), b.as_of(now));
+            let is_in_b = |member: Bytes| {
+                a.expiry(&member).zip(b.expiry(&member)).is_some_and(|(a, b)| is_same_expiry(a, b))
+            };
+            a.len() == b.len() && a.iter().all(is_in_b)
+        }
         (Value::SortedSet(a), Value::SortedSet(b)) => a.iter().eq(b.iter()),
         (Value::Hash(a), Value::Hash(b)) => {
             let is_in_b = |(name, field): (Bytes, Field)| {
@@ -240,10 +246,14 @@ fn difference(a: &Record, b: &Record, expiry_tolerance: u64, now: UnixMillis) ->
         (Value::Json(a), Value::Json(b)) => tercet_commands::json::are_equal(a, b),
         (a, b) => a.encode() == b.encode(),
     };
-    [(has_same_value, "value"), (is_same_expiry(a.expires_at, b.expires_at), "expiry")]
-        .into_iter()
-        .find(|(same, _)| !same)
-        .map(|(_, part)| part)
+    [
+        (has_same_value, "value"),
+        (is_same_expiry(a.expires_at, b.expires_at), "expiry"),
+        (a.is_blessed == b.is_blessed, "blessing"),
+    ]
+    .into_iter()
+    .find(|(same, _)| !same)
+    .map(|(_, part)| part)
 }
 
 /// Returns the parts of a string that are compared. For a HyperLogLog, these omit bytes 8 to 15, the cached count,

@@ -53,7 +53,7 @@ jobs! {
     KeyCount = "key-count", 0.5, 0.5, "Estimates the number of keys, for INFO and the status.";
     PageSearch = "page-search", 0.25, 0.25, "Looks for the unused pages of large values.";
     BaseBackup = "base-backup", 0.25, 0.1, "Writes all keys to the archive.";
-    FieldSearch = "field-search", 0.25, 0.1, "Looks for hashes whose fields expire.";
+    FieldSearch = "field-search", 0.25, 0.1, "Looks for expiring fields and members, and for blessed keys.";
     Scrub = "scrub", 0.125, 0.05, "Checks every stored byte against its checksum.";
     Comparison = "comparison", 0.125, 0.05, "Compares the copies of each partition, as a routine.";
     RedoLog = "redo-log", 0.2, 0.1, "Moves writes from a worker's redo log to its table.";

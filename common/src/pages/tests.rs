@@ -181,7 +181,7 @@ proptest! {
                 TreeOperation::Sweep => {
                     let sweep = store.begin_sweep();
                     if let Some((data, _)) = stored.clone() {
-                        sweep.keep(&Content::Value { data_type: DataType::List, data, expires_at: None }).unwrap();
+                        sweep.keep(&Content::Value { data_type: DataType::List, data, expires_at: None, is_blessed: false }).unwrap();
                     }
                     store.end_sweep(sweep);
                 }

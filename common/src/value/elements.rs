@@ -123,6 +123,18 @@ impl super::Value {
     }
 }
 
+/// Whether any element has data, in a collection that is stored without pages. It is also `true` for any other bytes.
+pub(super) fn may_have_data(bytes: &[u8]) -> bool {
+    let [WHOLE, rest @ ..] = bytes else { return true };
+    let mut rest = rest;
+    while !rest.is_empty() {
+        if !take_part(&mut rest).and_then(|_| take_part(&mut rest)).is_ok_and(<[u8]>::is_empty) {
+            return true;
+        }
+    }
+    false
+}
+
 /// Decodes a collection without pages.
 pub(super) fn decode<C: Collection>(bytes: &[u8]) -> Result<C, Damaged> {
     let [WHOLE, rest @ ..] = bytes else { return C::replay(crate::earlier::records_of_log(bytes)?) };

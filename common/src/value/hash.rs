@@ -9,7 +9,8 @@
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::elements::{Buffer, Trees, Visitor, concat, numbered, split_number};
+use super::elements::{Buffer, Trees, Visitor, concat};
+use super::expiring::{Expiring, split_time, timed};
 use super::members::{Members, Scan, name_of};
 use super::{Collection, Damaged, Edits};
 use crate::UnixMillis;
@@ -21,10 +22,7 @@ const LISTED_FIELDS_MAX: usize = 512;
 
 #[derive(Clone, Default, PartialEq, Debug)]
 pub struct Hash {
-    fields: Members<LISTED_FIELDS_MAX>,
-    /// An index of the fields that have an expiry time, sorted by time and name. It lets expired fields be counted
-    /// without reading the others.
-    deadlines: Tree,
+    fields: Expiring<LISTED_FIELDS_MAX>,
     edits: Edits,
 }
 
@@ -43,42 +41,36 @@ impl Field {
 
 impl Hash {
     pub fn len(&self, now: UnixMillis) -> usize {
-        self.fields.len() - self.expired(now).min(self.fields.len())
+        self.fields.len(now)
     }
 
     pub fn is_empty(&self, now: UnixMillis) -> bool {
-        self.fields.len() == 0 || self.end().is_some_and(|end| end.is_over(now))
+        self.fields.is_empty(now)
     }
 
     /// Returns the expiry time of the hash's longest-lived field, or `None` unless every field has an expiry time.
     pub fn end(&self) -> Option<UnixMillis> {
-        self.deadlines.at(self.fields.len().checked_sub(1)?).map(|last| time_of(last.key()))
-    }
-
-    fn expired(&self, now: UnixMillis) -> usize {
-        if self.deadlines.is_empty() {
-            0
-        } else {
-            self.deadlines.partition_point(|key| time_of(key).is_over(now))
-        }
+        self.fields.end()
     }
 
     /// Says that these fields are about to be used, so that their pages are loaded together.
     pub fn prefetch<'a>(&self, names: impl IntoIterator<Item = &'a Bytes>) {
-        self.fields.prefetch(names);
+        self.fields.members.prefetch(names);
     }
 
     pub fn get(&self, name: &[u8], now: UnixMillis) -> Option<Field> {
-        self.fields.get(name).map(|item| field_of(&item)).filter(|field| field.is_live(now))
+        self.fields.members.get(name).map(|item| field_of(&item)).filter(|field| field.is_live(now))
     }
 
     pub fn iter(&self, now: UnixMillis) -> impl Iterator<Item = (Bytes, Field)> {
-        self.fields.tree.iter().map(named_field).filter(move |(_, field)| field.is_live(now))
+        self.fields.members.tree.iter().map(named_field).filter(move |(_, field)| field.is_live(now))
     }
 
     /// A page of fields and the next cursor, as HSCAN returns them.
     pub fn scan(&self, scan: Scan, now: UnixMillis) -> (Vec<(Bytes, Field)>, u64) {
-        let Some((found, next)) = self.fields.scan(scan) else { return (self.iter(now).collect(), 0) };
+        let Some((found, next)) = self.fields.members.scan(scan) else {
+            return (self.iter(now).collect(), 0);
+        };
         (found.into_iter().map(named_field).filter(|(_, field)| field.is_live(now)).collect(), next)
     }
 
@@ -91,7 +83,7 @@ impl Hash {
 
     /// Returns the `nth` field in storage order, even if it has expired. It serves to draw a field at random.
     pub fn at(&self, nth: usize) -> Option<(Bytes, Field)> {
-        self.fields.tree.at(nth).map(named_field)
+        self.fields.members.tree.at(nth).map(named_field)
     }
 
     /// Sets a field and returns the old one. If the new field is already expired, the name is
@@ -103,74 +95,36 @@ impl Hash {
         self.remove_expired(now);
         let data = match field.expires_at {
             None => concat(&[&[0], &field.value]),
-            Some(at) => concat(&[&[1], &at.0.to_be_bytes(), &field.value]),
+            Some(at) => timed(at, &field.value),
         };
         self.edits.put(&name, &data);
-        self.store(&name, &data, field.expires_at)
+        self.fields.insert(&name, &data).map(|old| field_of(&old))
     }
 
     pub fn remove(&mut self, name: &[u8], now: UnixMillis) -> Option<Field> {
         let old = self.get(name, now)?;
         self.remove_expired(now);
         self.edits.remove(name);
-        Collection::drop(self, name);
+        self.fields.remove(name);
         Some(old)
     }
 
     /// Returns the earliest expiry time of any field, which may have passed already, or `None` if no field expires.
     pub fn next_expiry(&self) -> Option<UnixMillis> {
-        self.deadlines.at(0).map(|first| time_of(first.key()))
+        self.fields.next_expiry()
     }
 
     pub fn remove_expired(&mut self, now: UnixMillis) {
-        let expired = 0..self.expired(now);
-        if expired.is_empty() {
-            return;
-        }
-        self.fields.prefetch(self.deadlines.range(expired.clone()).map(|item| name_of(&item)));
-        for item in self.deadlines.range(expired.clone()) {
-            let (_, name) = split_number(item.key());
-            self.fields.remove(name);
-            self.edits.remove(name);
-        }
-        self.deadlines.remove_range(expired);
+        self.fields.remove_expired(now, &mut self.edits);
     }
-
-    fn store(&mut self, name: &[u8], data: &[u8], expires_at: Option<UnixMillis>) -> Option<Field> {
-        let old = self.fields.insert(name, data).map(|old| field_of(&old));
-        self.move_deadline(name, old.as_ref().and_then(|old| old.expires_at), expires_at);
-        old
-    }
-
-    fn move_deadline(&mut self, name: &[u8], from: Option<UnixMillis>, to: Option<UnixMillis>) {
-        if let Some(at) = from.filter(|_| from != to) {
-            self.deadlines.remove(&deadline(at, name));
-        }
-        if let Some(at) = to.filter(|_| from != to) {
-            self.deadlines.insert(&deadline(at, name), &[]);
-        }
-    }
-}
-
-/// Builds a field's key in the index of expiry times. The time's sign bit is flipped, so that the bytes sort as times
-/// do.
-fn deadline(at: UnixMillis, name: &[u8]) -> Buffer {
-    numbered((at.0 ^ i64::MIN).cast_unsigned(), name)
-}
-
-fn time_of(deadline: &[u8]) -> UnixMillis {
-    UnixMillis(split_number(deadline).0.cast_signed() ^ i64::MIN)
 }
 
 /// Decodes the stored data of a hash field into its expiry time, if any, and its value.
 fn decode(data: &[u8]) -> Result<(Option<UnixMillis>, &[u8]), Damaged> {
-    match data {
-        [0, value @ ..] => Ok((None, value)),
-        [1, rest @ ..] => {
-            let (at, value) = rest.split_first_chunk().ok_or(Damaged)?;
-            Ok((Some(UnixMillis(i64::from_be_bytes(*at))), value))
-        }
-        _ => Err(Damaged),
+    match split_time(data)? {
+        (None, [0, value @ ..]) => Ok((None, value)),
+        (None, _) => Err(Damaged),
+        timed => Ok(timed),
     }
 }
 
@@ -185,52 +139,44 @@ fn named_field(item: Item) -> (Bytes, Field) {
 
 impl Collection for Hash {
     fn replay(records: Vec<Record<'_>>) -> Result<Self, Damaged> {
-        records.iter().filter_map(|(_, data)| *data).try_for_each(|data| decode(data).map(drop))?;
-        let (fields, mut deadlines) = (Members::replay(&records), Vec::new());
-        fields.for_each(|name, data| {
-            deadlines.extend(intact(decode(data)).0.map(|at| deadline(at, name).to_vec()))
-        });
-        deadlines.sort_unstable();
-        Ok(Self {
-            fields,
-            deadlines: deadlines.iter().map(|key| (key, [])).collect(),
-            edits: Edits::default(),
-        })
+        let fields = Expiring::replay(&records, |data| decode(data).map(drop))?;
+        Ok(Self { fields, edits: Edits::default() })
     }
 
     fn from_root(header: &[u8], trees: Vec<Tree>) -> Result<Self, Damaged> {
         let [fields, deadlines] = trees.try_into().map_err(|_| Damaged)?;
-        Ok(Self { fields: Members::from_root(header, fields)?, deadlines, edits: Edits::default() })
+        let fields = Expiring { members: Members::from_root(header, fields)?, deadlines };
+        Ok(Self { fields, edits: Edits::default() })
     }
 
     fn header(&self) -> Buffer {
-        self.fields.header()
+        self.fields.members.header()
     }
 
     fn trees(&self) -> Trees<'_> {
-        SmallVec::from([&self.fields.tree, &self.deadlines])
+        SmallVec::from([&self.fields.members.tree, &self.fields.deadlines])
     }
 
     fn visit(&self, from: usize, visitor: Visitor<'_>) {
-        self.fields.visit(from, visitor);
+        self.fields.members.visit(from, visitor);
     }
 
     fn stored_len(&self) -> usize {
-        self.fields.stored_len()
+        self.fields.members.stored_len()
     }
 
     fn prefetch_edits(&self, edits: &[Record<'_>]) {
-        self.fields.prefetch(edits.iter().map(|(name, _)| name));
+        self.fields.members.prefetch(edits.iter().map(|(name, _)| name));
     }
 
     fn put(&mut self, name: &[u8], data: &[u8]) -> Result<(), Damaged> {
-        self.store(name, data, decode(data)?.0);
+        decode(data)?;
+        self.fields.insert(name, data);
         Ok(())
     }
 
     fn drop(&mut self, name: &[u8]) {
-        let expires_at = self.fields.remove(name).and_then(|old| field_of(&old).expires_at);
-        self.move_deadline(name, expires_at, None);
+        self.fields.remove(name);
     }
 
     fn edits(&mut self) -> &mut Edits {

@@ -15,6 +15,7 @@
 mod bloom;
 mod edits;
 mod elements;
+mod expiring;
 mod hash;
 pub mod json;
 mod list;
@@ -40,7 +41,7 @@ pub use self::list::List;
 pub use self::members::Scan;
 pub use self::open::{Open, PageWrite};
 pub use self::rope::Rope;
-pub use self::set::Set;
+pub use self::set::{LiveSet, Set};
 pub use self::sorted_set::{Score, SortedSet};
 pub use self::stream::{
     Consumer, Group, Idempotence, Pending, Receipt, Stream, StreamChanges, StreamCounters, StreamEntry,
@@ -49,7 +50,7 @@ pub use self::stream::{
 pub use self::touched::{Splice, Touched};
 pub use crate::encoding::Damaged;
 use crate::pages::Tree;
-use crate::{DataType, UnixMillis};
+use crate::{Content, DataType, UnixMillis};
 
 /// A decoded value of any type.
 #[derive(Clone, PartialEq, Debug)]
@@ -173,15 +174,59 @@ impl Value {
         }
     }
 
-    /// Whether the key must be deleted: an empty collection other than a stream, or a hash whose
-    /// fields have all expired.
+    /// Whether the key must be deleted: an empty collection other than a stream, or one whose
+    /// elements have all expired.
     pub fn is_gone(&self, now: UnixMillis) -> bool {
         match self {
             Self::String(_) | Self::Rope(_) | Self::Stream(_) | Self::Json(_) | Self::Bloom(_) => false,
             Self::Hash(hash) => hash.is_empty(now),
             Self::List(list) => list.is_empty(),
-            Self::Set(set) => set.is_empty(),
+            Self::Set(set) => set.as_of(now).is_empty(),
             Self::SortedSet(set) => set.is_empty(),
+        }
+    }
+
+    /// Returns the earliest expiry time of a hash's fields or a set's members, which may have passed already.
+    pub fn next_expiry(&self) -> Option<UnixMillis> {
+        match self {
+            Self::Hash(hash) => hash.next_expiry(),
+            Self::Set(set) => set.next_expiry(),
+            _ => None,
+        }
+    }
+
+    /// Returns the time at which the last field of a hash or the last member of a set expires, if all of them do.
+    pub fn end(&self) -> Option<UnixMillis> {
+        match self {
+            Self::Hash(hash) => hash.end(),
+            Self::Set(set) => set.end(),
+            _ => None,
+        }
+    }
+
+    /// Whether the value is a set with a member that expires, which release 0.8.0 would take for damage.
+    pub fn has_expiring_members(&self) -> bool {
+        matches!(self, Self::Set(set) if set.has_expiries())
+    }
+
+    /// Whether a field or a member is live at `from`, and expired at `to`.
+    pub(crate) fn loses_elements(&self, from: UnixMillis, to: UnixMillis) -> bool {
+        let len = |now| match self {
+            Self::Hash(hash) => hash.len(now),
+            Self::Set(set) => set.as_of(now).len(),
+            _ => 0,
+        };
+        self.next_expiry().is_some_and(|at| at.is_over(to)) && len(from) != len(to)
+    }
+}
+
+impl Content {
+    /// Whether this may be a hash or a set whose elements expire. It neither decodes the value nor needs a page.
+    pub fn may_have_expiring_elements(&self) -> bool {
+        match self {
+            Self::Value { data_type: DataType::Set, data, .. } => elements::may_have_data(data),
+            Self::Open { open, .. } if open.data_type() == DataType::Set => open.may_have_expiring_members(),
+            _ => matches!(self.data_type(), Some(DataType::Hash | DataType::Set)),
         }
     }
 }

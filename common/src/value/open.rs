@@ -110,6 +110,11 @@ impl Open {
         self.loaded_value().collection().map_or(0, Collection::count)
     }
 
+    /// Whether this set has members that expire, or recovered edits that may add some.
+    pub(super) fn may_have_expiring_members(&self) -> bool {
+        self.replay.is_some() || self.value.has_expiring_members()
+    }
+
     pub fn is_paged(&self) -> bool {
         self.value.is_paged()
     }

@@ -19,7 +19,7 @@ impl Content {
         for part in [b"type", data_type.name().as_bytes(), b"value", stored, b"edits", edits] {
             put_part(&mut data, part);
         }
-        Self::Value { data_type: DataType::List, data: data.into(), expires_at: None }
+        Self::Value { data_type: DataType::List, data: data.into(), expires_at: None, is_blessed: false }
     }
 
     /// Builds the placeholder content for a value of which no intact copy is available.
@@ -49,7 +49,7 @@ impl Content {
             Self::Open { open, .. } => open.edited(edits).map_err(|_| (open.data_type(), open.stored_form())),
         };
         Some(match edited {
-            Ok(open) => Self::Open { open: open.into(), expires_at: None },
+            Ok(open) => Self::Open { open: open.into(), expires_at: None, is_blessed: self.is_blessed() },
             Err((data_type, stored)) => Self::quarantined(data_type, &stored, edits),
         })
     }
@@ -76,8 +76,12 @@ mod tests {
     fn edits_that_do_not_fit_are_kept_with_the_value_however_often_they_are_replayed() {
         let mut edits = Vec::new();
         put_record(&mut edits, b"e", Some(b""));
-        let stored =
-            |data_type, data| Content::Value { data_type, data: Bytes::from_static(data), expires_at: None };
+        let stored = |data_type, data| Content::Value {
+            data_type,
+            data: Bytes::from_static(data),
+            expires_at: None,
+            is_blessed: false,
+        };
         for base in
             [Content::string("text", None), stored(DataType::Hash, b"\x01"), stored(DataType::Set, b"\x03?")]
         {

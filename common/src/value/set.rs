@@ -1,13 +1,17 @@
-//! Sets of members.
+//! Sets of members, each of which may expire on its own.
 //!
-//! An element is a member, without data.
+//! An element is a member. It has no data, or only [its expiry](super::expiring).
+//!
+//! A [`Set`] shows all members that are stored. Clients are shown a [`LiveSet`], which leaves out the expired ones.
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::elements::{Buffer, Trees, Visitor};
+use super::expiring::{Expiring, expiry_in, split_time, timed};
 use super::members::{LISTED_MAX, Members, Scan, into_name, name_of, stay_listed};
 use super::{Collection, Damaged, Edits};
+use crate::UnixMillis;
 use crate::encoding::Record;
 use crate::pages::Tree;
 
@@ -17,13 +21,13 @@ const INTEGERS_MAX: usize = 512;
 
 #[derive(Clone, Default, PartialEq, Debug)]
 pub struct Set {
-    members: Members,
+    elements: Expiring<LISTED_MAX>,
     edits: Edits,
 }
 
 impl Set {
     pub fn len(&self) -> usize {
-        self.members.len()
+        self.elements.members.len()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -32,17 +36,17 @@ impl Set {
 
     /// Says that these members are about to be used, so that their pages are loaded together.
     pub fn prefetch(&self, members: &[Bytes]) {
-        self.members.prefetch(members);
+        self.elements.members.prefetch(members);
     }
 
     pub fn contains(&self, member: &[u8]) -> bool {
-        self.members.get(member).is_some()
+        self.elements.members.get(member).is_some()
     }
 
     /// Returns the `nth` member in storage order, for drawing one at random. That order may change with every insertion
     /// and removal.
     pub fn at(&self, nth: usize) -> Option<Bytes> {
-        self.members.tree.at(nth).as_ref().map(name_of)
+        self.elements.members.tree.at(nth).as_ref().map(name_of)
     }
 
     /// Iterates over all members in the order that Redis would use: a small set of integers in ascending order, and
@@ -55,16 +59,16 @@ impl Set {
 
     /// Lends each member to `visit`, in any order. It is quicker than [`Self::iter`].
     pub fn for_each(&self, mut visit: impl FnMut(&[u8])) {
-        self.members.for_each(|name, _| visit(name));
+        self.elements.members.for_each(|name, _| visit(name));
     }
 
     fn names(&self) -> impl Iterator<Item = Bytes> {
-        self.members.tree.iter().map(into_name)
+        self.elements.members.tree.iter().map(into_name)
     }
 
     /// A page of members and the next cursor, as SSCAN returns them.
     pub fn scan(&self, scan: Scan) -> (Vec<Bytes>, u64) {
-        let Some((page, next)) = self.members.scan(scan) else { return (self.iter().collect(), 0) };
+        let Some((page, next)) = self.elements.members.scan(scan) else { return (self.iter().collect(), 0) };
         (page.iter().map(name_of).collect(), next)
     }
 
@@ -121,24 +125,143 @@ impl Set {
             && let Some(integers) = self.integers()
         {
             let mut members = Members::default();
-            for member in integers {
-                members.insert(&member, &[]);
+            for item in integers.iter().filter_map(|member| self.elements.members.get(member)) {
+                members.insert(&name_of(&item), item.data());
             }
-            self.members = members;
+            self.elements.members = members;
         }
         self.edits.put(&member, &[]);
-        self.members.insert(&member, &[]);
+        self.elements.members.insert(&member, &[]);
         true
     }
 
     /// Removes a member, and returns whether it existed.
     pub fn remove(&mut self, member: &[u8]) -> bool {
-        let removed = self.members.remove(member).is_some();
+        let removed = self.elements.remove(member).is_some();
         if removed {
             self.edits.remove(member);
         }
         removed
     }
+
+    /// Returns `None` unless the set has the member, and otherwise its expiry time if it has one.
+    pub fn expiry(&self, member: &[u8]) -> Option<Option<UnixMillis>> {
+        self.elements.members.get(member).map(|item| expiry_in(item.data()))
+    }
+
+    /// Iterates over all members with their expiry times, in the order of [`Self::iter`].
+    pub fn with_expiries(&self) -> impl Iterator<Item = (Bytes, Option<UnixMillis>)> {
+        self.iter().map(|member| {
+            let expires_at = self.has_expiries().then(|| self.expiry(&member)).flatten().flatten();
+            (member, expires_at)
+        })
+    }
+
+    /// Gives a member this expiry, and adds it if it is missing. Returns whether it is new.
+    pub fn insert_until(&mut self, member: Bytes, expires_at: Option<UnixMillis>) -> bool {
+        let is_new = self.insert(member.clone());
+        let old = if is_new { None } else { self.expiry(&member).flatten() };
+        if old != expires_at {
+            let data = expires_at.map_or_default(|at| timed(at, &[]));
+            self.edits.put(&member, &data);
+            self.elements.insert(&member, &data);
+        }
+        is_new
+    }
+
+    /// Whether any member has an expiry time. This needs no page.
+    pub fn has_expiries(&self) -> bool {
+        !self.elements.deadlines.is_empty()
+    }
+
+    /// Returns the earliest expiry time of any member, which may have passed already, or `None` if no member expires.
+    pub fn next_expiry(&self) -> Option<UnixMillis> {
+        self.has_expiries().then(|| self.elements.next_expiry()).flatten()
+    }
+
+    /// Returns the expiry time of the longest-lived member, or `None` unless every member has an expiry time.
+    pub fn end(&self) -> Option<UnixMillis> {
+        self.has_expiries().then(|| self.elements.end()).flatten()
+    }
+
+    pub fn remove_expired(&mut self, now: UnixMillis) {
+        self.elements.remove_expired(now, &mut self.edits);
+    }
+
+    /// Returns the set as a client sees it at `now`.
+    pub fn as_of(&self, now: UnixMillis) -> LiveSet<'_> {
+        LiveSet { set: self, now, has_expired: self.next_expiry().is_some_and(|at| at.is_over(now)) }
+    }
+}
+
+/// A set without the members that have expired by some time.
+#[derive(Clone, Copy, Debug)]
+pub struct LiveSet<'a> {
+    set: &'a Set,
+    now: UnixMillis,
+    /// Whether any stored member has expired. Otherwise none has to be checked.
+    has_expired: bool,
+}
+
+impl<'a> LiveSet<'a> {
+    /// Returns the set with its expired members.
+    pub fn stored(self) -> &'a Set {
+        self.set
+    }
+
+    /// Returns a copy of the set from which the expired members are removed.
+    pub fn to_set(self) -> Set {
+        let mut live = self.set.clone();
+        live.remove_expired(self.now);
+        live
+    }
+
+    pub fn len(self) -> usize {
+        self.set.elements.len(self.now)
+    }
+
+    pub fn is_empty(self) -> bool {
+        self.set.is_empty() || self.has_expired && self.set.elements.is_empty(self.now)
+    }
+
+    fn is_live(self, expires_at: Option<UnixMillis>) -> bool {
+        expires_at.is_none_or(|at| !at.is_over(self.now))
+    }
+
+    /// See [`Set::expiry`].
+    pub fn expiry(self, member: &[u8]) -> Option<Option<UnixMillis>> {
+        self.set.expiry(member).filter(|at| self.is_live(*at))
+    }
+
+    pub fn contains(self, member: &[u8]) -> bool {
+        self.expiry(member).is_some()
+    }
+
+    /// See [`Set::iter`].
+    pub fn iter(self) -> impl Iterator<Item = Bytes> + 'a {
+        self.set.iter().filter(move |member| !self.has_expired || self.contains(member))
+    }
+
+    /// See [`Set::for_each`].
+    pub fn for_each(self, mut visit: impl FnMut(&[u8])) {
+        self.set.elements.members.for_each(|name, data| {
+            if !self.has_expired || self.is_live(expiry_in(data)) {
+                visit(name);
+            }
+        });
+    }
+
+    /// See [`Set::scan`].
+    pub fn scan(self, scan: Scan) -> (Vec<Bytes>, u64) {
+        let (mut members, next) = self.set.scan(scan);
+        members.retain(|member| !self.has_expired || self.contains(member));
+        (members, next)
+    }
+}
+
+/// Checks that the data of a member is empty, or is an expiry time.
+fn check(data: &[u8]) -> Result<(), Damaged> {
+    if split_time(data)?.1.is_empty() { Ok(()) } else { Err(Damaged) }
 }
 
 impl FromIterator<Bytes> for Set {
@@ -147,7 +270,7 @@ impl FromIterator<Bytes> for Set {
         for member in &members {
             if set.len() > INTEGERS_MAX {
                 // The order of insertion no longer matters.
-                set.members =
+                set.elements.members =
                     Members::replay(&Vec::from_iter(members.iter().map(|name| (&name[..], Some(&[][..])))));
                 break;
             }
@@ -165,47 +288,48 @@ fn integer(member: &[u8]) -> Option<i64> {
 
 impl Collection for Set {
     fn replay(records: Vec<Record<'_>>) -> Result<Self, Damaged> {
-        if records.iter().any(|(_, data)| data.is_some_and(|data| !data.is_empty())) {
-            return Err(Damaged);
-        }
-        Ok(Self { members: Members::replay(&records), edits: Edits::default() })
+        Ok(Self { elements: Expiring::replay(&records, check)?, edits: Edits::default() })
     }
 
-    fn from_root(header: &[u8], trees: Vec<Tree>) -> Result<Self, Damaged> {
-        let [members] = trees.try_into().map_err(|_| Damaged)?;
-        Ok(Self { members: Members::from_root(header, members)?, edits: Edits::default() })
+    fn from_root(header: &[u8], mut trees: Vec<Tree>) -> Result<Self, Damaged> {
+        if trees.len() == 1 {
+            trees.push(Tree::default());
+        }
+        let [members, deadlines] = trees.try_into().map_err(|_| Damaged)?;
+        let elements = Expiring { members: Members::from_root(header, members)?, deadlines };
+        Ok(Self { elements, edits: Edits::default() })
     }
 
     fn header(&self) -> Buffer {
-        self.members.header()
+        self.elements.members.header()
     }
 
+    /// An empty index of expiry times is left out, so that release 0.8.0 can read the root.
     fn trees(&self) -> Trees<'_> {
-        SmallVec::from([&self.members.tree])
+        let deadlines = self.has_expiries().then_some(&self.elements.deadlines);
+        SmallVec::from_iter([&self.elements.members.tree].into_iter().chain(deadlines))
     }
 
     fn visit(&self, from: usize, visitor: Visitor<'_>) {
-        self.members.visit(from, visitor);
+        self.elements.members.visit(from, visitor);
     }
 
     fn stored_len(&self) -> usize {
-        self.members.stored_len()
+        self.elements.members.stored_len()
     }
 
     fn prefetch_edits(&self, edits: &[Record<'_>]) {
-        self.members.prefetch(edits.iter().map(|(name, _)| name));
+        self.elements.members.prefetch(edits.iter().map(|(name, _)| name));
     }
 
     fn put(&mut self, name: &[u8], data: &[u8]) -> Result<(), Damaged> {
-        if !data.is_empty() {
-            return Err(Damaged);
-        }
-        self.members.insert(name, data);
+        check(data)?;
+        self.elements.insert(name, data);
         Ok(())
     }
 
     fn drop(&mut self, name: &[u8]) {
-        self.members.remove(name);
+        self.elements.remove(name);
     }
 
     fn edits(&mut self) -> &mut Edits {
@@ -215,7 +339,7 @@ impl Collection for Set {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
+    use std::collections::{BTreeMap, BTreeSet};
 
     use proptest::prelude::*;
 
@@ -253,6 +377,46 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
 
+        /// Compares a set with a model that drops each member at its expiry time. The clock advances by one with every
+        /// step.
+        #[test]
+        fn members_expire_as_in_the_model(
+            steps in prop::collection::vec((0..8, 0_u16..200, prop::option::of(0..200_i64)), 0..600),
+            split in any::<prop::sample::Index>(),
+        ) {
+            let (mut model, mut set) = (BTreeMap::<Bytes, Option<UnixMillis>>::new(), Set::default());
+            let split = split.index(steps.len() + 1);
+            let mut before = set.clone();
+            for (nth, (action, member, ttl)) in steps.into_iter().enumerate() {
+                if nth == split {
+                    take_edits(&mut set);
+                    before = set.clone();
+                }
+                // A word among the integers changes the order of a small set.
+                let member = Bytes::from(if member % 50 == 0 { format!("w{member}") } else { member.to_string() });
+                let (now, expires_at) = (UnixMillis(nth as i64), ttl.map(|ttl| UnixMillis(nth as i64 + ttl)));
+                model.retain(|_, at| at.is_none_or(|at| at >= now));
+                match action {
+                    0 => set.remove_expired(now),
+                    1 => _ = (set.remove(&member), model.remove(&member)),
+                    _ => _ = (set.insert_until(member.clone(), expires_at), model.insert(member.clone(), expires_at)),
+                }
+                let live = set.as_of(now);
+                prop_assert_eq!(live.expiry(&member), model.get(&member).copied());
+                prop_assert_eq!((live.len(), live.is_empty()), (model.len(), model.is_empty()));
+                if nth % 50 == 0 {
+                    let (names, mut visited) = (BTreeSet::from_iter(model.keys().cloned()), BTreeSet::new());
+                    live.for_each(|name| _ = visited.insert(Bytes::copy_from_slice(name)));
+                    let (scanned, _) = live.scan(Scan { cursor: 0, count: usize::MAX, is_compact: false });
+                    for found in [visited, live.iter().collect(), scanned.into_iter().collect()] {
+                        prop_assert_eq!(&found, &names);
+                    }
+                    prop_assert_eq!(&BTreeMap::from_iter(live.to_set().with_expiries()), &model);
+                }
+            }
+            check_elements(&before, &mut set);
+        }
+
         #[test]
         fn a_set_behaves_like_its_model(
             steps in prop::collection::vec((any::<bool>(), -200..200_i16, prop::bool::weighted(0.01)), 0..900),
@@ -276,6 +440,25 @@ mod tests {
             prop_assert_eq!(set.len(), model.len());
             prop_assert!(set.iter().all(|member| model.contains(&member)));
             check_elements(&before, &mut set);
+        }
+    }
+
+    #[test]
+    fn only_a_set_with_expiries_has_a_second_tree_in_its_root() {
+        let mut set = set("a b");
+        for (expires_at, count) in [(None, 1), (Some(UnixMillis(5)), 2), (None, 1)] {
+            set.insert_until("a".into(), expires_at);
+            let trees = Vec::from_iter(set.trees().into_iter().cloned());
+            assert_eq!(trees.len(), count);
+            assert_eq!(Set::from_root(&set.header(), trees).as_ref(), Ok(&set));
+        }
+    }
+
+    #[test]
+    fn data_other_than_an_expiry_is_damage() {
+        for data in [&[0][..], &[1], &[1; 8], &[1; 10], &[2; 9]] {
+            assert_eq!(Set::default().put(b"m", data), Err(Damaged));
+            assert_eq!(Set::replay(vec![(b"m", Some(data))]), Err(Damaged));
         }
     }
 }

@@ -61,6 +61,7 @@ impl Config {
             ("archive-backlog-bytes", if_so(backlog > usual.archive_backlog_bytes, &backlog.to_string())),
             ("follower-json", if_so(self.follower_json, "yes")),
             ("follower-field-expiry", if_so(self.follower_field_expiry, "yes")),
+            ("follower-member-expiry", if_so(self.follower_member_expiry, "yes")),
             ("outbox", if_so(self.outbox.is_some(), "set")),
             ("outbox-user", if_changed!(outbox_user)),
         ]
@@ -162,6 +163,7 @@ mod tests {
         ("archive-backlog-bytes", "8GiB", "1GiB"),
         ("follower-json", "yes", "no"),
         ("follower-field-expiry", "yes", "no"),
+        ("follower-member-expiry", "yes", "no"),
         ("outbox-user", "jobs", "default"),
     ];
 

@@ -305,6 +305,9 @@ settings! {
         /// Send the expiry of hash fields also to followers that are not recognised as Redis 8
         #[setting("follower-field-expiry", "YES|NO", default = "no", parse = yes_no, compare = as_yes_no)]
         pub follower_field_expiry: bool,
+        /// Send the expiry of set members, and the marks of BLESS, to followers, which must all run Redis 8.12 or later
+        #[setting("follower-member-expiry", "YES|NO", default = "no", parse = yes_no, compare = as_yes_no)]
+        pub follower_member_expiry: bool,
 
         /// Run the commands that SQL transactions send: `yes` for the database of `tercet serve`, or a database's URL
         #[setting("outbox", "NO|YES|URL", default = "no", parse = outbox_place, compare = presence)]

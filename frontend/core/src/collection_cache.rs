@@ -89,7 +89,11 @@ impl CollectionCache {
     pub(super) fn keep(&mut self, row: &Row, open: Arc<Open>) -> Arc<Row> {
         let fixed = size_of::<Kept>() + size_of::<Row>() + OVERHEAD_BYTES;
         let footprint = fixed + row.key.as_bytes().len() + open.footprint();
-        let content = Content::Open { open, expires_at: row.content.expires_at() };
+        let content = Content::Open {
+            open,
+            expires_at: row.content.expires_at(),
+            is_blessed: row.content.is_blessed(),
+        };
         let key = row.key.detached();
         let shown = Arc::new(Row {
             key: key.clone(),
@@ -152,8 +156,12 @@ mod tests {
 
     fn row(key: &str, seq: u64, members: &[&'static str]) -> Row {
         let set: Set = members.iter().map(|member| (*member).into()).collect();
-        let content =
-            Content::Value { data_type: DataType::Set, data: Value::Set(set).encode(), expires_at: None };
+        let content = Content::Value {
+            data_type: DataType::Set,
+            data: Value::Set(set).encode(),
+            expires_at: None,
+            is_blessed: false,
+        };
         Row {
             key: Key::new(Database::ZERO, key.to_owned()).unwrap(),
             ballot: Promise::ZERO.ballot(seq),
@@ -194,6 +202,7 @@ mod tests {
                 data_type: DataType::Set,
                 body: body(seq),
                 expires_at: Some(UnixMillis(at)),
+                is_blessed: false,
             };
             Row { content, ..row("k", ballot, &[]) }
         };

@@ -156,7 +156,7 @@ impl Moving {
                 batch.keep_bytes(&row, body);
             }
             Moved::Opened(open) => batch.keep_opened(opened.keep(&row, open)),
-            Moved::Packed(content) => row.content = content.expiring(row.content.expires_at()),
+            Moved::Packed(content) => row.content = content.in_place_of(&row.content),
             Moved::Gone => return (batch, Next::Restart),
             Moved::Damaged => return (batch, Next::Fail(OpError::Damaged)),
             Moved::Stalled => return (batch, Next::Fail(reach.no_quorum())),

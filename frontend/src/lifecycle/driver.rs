@@ -163,6 +163,7 @@ impl Driver {
                 Some((id, polled)) = self.peers.polls.next() => if !self.hear_answer(id, polled.ok()) { continue },
             }
             self.ring = ring.borrow_and_update().clone();
+            self.check_releases();
             self.step();
         }
     }

@@ -24,7 +24,7 @@ use tercet_proto::frontends::HandoverState;
 use tercet_rest::api::Api;
 use tercet_ring::RingConfig;
 use tercet_ring::shards::Shard;
-use tercet_runner::{Failure, reaper};
+use tercet_runner::{Failure, blessings, reaper};
 use tercet_session::command::server::{
     announce_switch, apply_kept_parameters, changed_parameters, restore_parameter,
 };
@@ -210,6 +210,7 @@ impl Instance {
             false => cluster.add_caches(Coordinator::new(engine)),
         };
         let coordinator = coordinator.with_pools(config.pools);
+        coordinator.hub().blessings().doubt(|| ());
         let gateway = Arc::new(Gateway::new(config.clone(), coordinator, &TABLE, config.resp_listen.port()));
         gateway.users.begin(shared.config.clone(), shared.dates.clone());
         let _neighbours = AbortOnDropHandle::new(tokio::spawn(vital(neighbours::run(
@@ -267,6 +268,11 @@ impl Instance {
         handover_state.iter().for_each(|handover_state| self.gateways.inherit(handover_state));
         apply_kept_parameters(&gateway);
         self.gateways.spawn(keep_running("evicting keys", gateway.coordinator.clone(), eviction::run));
+        self.gateways.spawn(keep_running(
+            "finding blessed keys",
+            gateway.coordinator.clone(),
+            blessings::run,
+        ));
         self.gateways.spawn(keep_running(
             "deleting expired fields",
             gateway.coordinator.clone(),

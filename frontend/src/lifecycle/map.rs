@@ -81,7 +81,11 @@ impl Driver {
             return;
         }
         let has_other_shards = arrived > 0 || new.own().count() != old.own().count();
-        shards.set(new);
+        if arrived > 0 {
+            gateway.hub().blessings().doubt(|| shards.set(new))
+        } else {
+            shards.set(new)
+        }
         if has_other_shards {
             gateway.coordinator.shards_changed();
         }

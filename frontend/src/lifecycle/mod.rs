@@ -17,6 +17,7 @@ mod clients;
 mod contacts;
 mod descriptors;
 mod driver;
+mod earlier;
 mod election;
 mod gateways;
 mod health;

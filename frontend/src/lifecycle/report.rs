@@ -61,6 +61,7 @@ impl Driver {
             resp_address: self.resp_address(),
             sentinel_port: config.sentinel_listen.map_or(0, |address| address.port().into()),
             program_version: config.version.to_owned(),
+            stored_format: tercet_common::release::STORED_FORMAT,
             incarnation: self.me.0,
             phase: phase.into(),
             workers: self.workers.count,

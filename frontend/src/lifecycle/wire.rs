@@ -100,6 +100,7 @@ pub(super) fn summary(report: &Report) -> Report {
         resp_address: report.resp_address.clone(),
         sentinel_port: report.sentinel_port,
         program_version: report.program_version.clone(),
+        stored_format: report.stored_format,
         incarnation: report.incarnation,
         keeping: report.keeping,
         settings: report.settings.clone(),

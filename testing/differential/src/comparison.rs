@@ -49,10 +49,12 @@ impl Exchange<'_> {
             }
             ("hgetall", Array(a), Array(b)) => same_members(a.chunks(2), b.chunks(2)),
             ("hgetall", Map(a), Map(b)) => same_members(a, b),
-            ("ttl" | "expiretime" | "httl" | "hexpiretime", a, b) => {
+            ("ttl" | "expiretime" | "httl" | "hexpiretime" | "sttl" | "sexpiretime", a, b) => {
                 same_times(a, b, MILLIS_APART_MAX / 1_000)
             }
-            ("pttl" | "pexpiretime" | "hpttl" | "hpexpiretime", a, b) => same_times(a, b, MILLIS_APART_MAX),
+            ("pttl" | "pexpiretime" | "hpttl" | "hpexpiretime" | "spttl" | "spexpiretime", a, b) => {
+                same_times(a, b, MILLIS_APART_MAX)
+            }
             ("xinfo" | "xpending", a, b) => timeless(a, &[]) == timeless(b, &[]),
             ("xreadgroup", a, b) if self.has("claim") => timeless(a, &[]) == timeless(b, &[]),
             // These choose at random. A payload is checked by restoring it.

@@ -41,6 +41,26 @@ const NEWER: &[(&str, &[&str], &[&str])] = &[
             "BLMOVEM <list> <list> (LEFT|RIGHT) (LEFT|RIGHT) <timeout> [(COUNT|EXACTLY) <count> (OBO|BULK)]",
         ],
     ),
+    (
+        "saddex",
+        SETS,
+        &[
+            "SADDEX <set> [MNX|MXX] [EX <seconds>|PX <millis>|EXAT <second>|PXAT <milli>|KEEPTTL] MEMBERS #{<member>} [MNX]",
+            "(SEXPIRE <set> <seconds>|SPEXPIRE <set> <millis>|SEXPIREAT <set> <second>|SPEXPIREAT <set> <milli>) \
+             [NX|XX|GT|LT] MEMBERS #{<member>}",
+            "(SPERSIST|STTL|SPTTL|SEXPIRETIME|SPEXPIRETIME) <set> MEMBERS #{<member>}",
+        ],
+    ),
+    (
+        "zmove",
+        SORTED_SETS,
+        &[
+            "ZMOVE <zset> <zset> (MIN|MAX|BYSCORE <score> <score>) [COUNT <count>]",
+            "BZMOVE <zset> <zset> (MIN|MAX) <timeout> [COUNT <count>]",
+            "ZMOVEMEMBER <zset> <zset> [NX|XX] MEMBERS #{<member>} [XX]",
+        ],
+    ),
+    ("bless", STRINGS, &["BLESS (SET|SET|CLEAR) <key> NO-EVICT", "BLESS GET <key>"]),
     ("sunioncard", SETS, &["(SUNIONCARD|SDIFFCARD) #{<set>} [LIMIT <count>]"]),
     (
         "delifeq",

@@ -70,8 +70,8 @@ pub(crate) fn submit(transactions: &mut Transactions, is_tapped: bool, core: &mu
 /// they are replayed twice.
 fn is_same_value(one: &Content, other: &Content) -> bool {
     let decoded = |content: &Content| match content {
-        Content::Value { data_type, data, expires_at } => {
-            Some((Open::decode(*data_type, data).ok()?, *expires_at))
+        Content::Value { data_type, data, expires_at, is_blessed } => {
+            Some((Open::decode(*data_type, data).ok()?, *expires_at, *is_blessed))
         }
         _ => None,
     };
@@ -92,8 +92,15 @@ impl World {
         let Some(root) = content.root() else { return Some(content) };
         let pager = Pager::new(Incarnation(0), 0, self.pages.sent.clone());
         let open = Open::from_root(&pager, key, content.data_type()?, root).ok()?;
-        pages::blocking(|| Content::Open { open: open.into(), expires_at: content.expires_at() }.packed())
-            .ok()
+        pages::blocking(|| {
+            Content::Open {
+                open: open.into(),
+                expires_at: content.expires_at(),
+                is_blessed: content.is_blessed(),
+            }
+            .packed()
+        })
+        .ok()
     }
 
     /// Moves a frontend's durable batches to the archive, with a chance of `percent` percent. Returns whether it did.

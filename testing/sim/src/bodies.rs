@@ -113,8 +113,11 @@ impl World {
                         row.content.data_type().filter(|data_type| *data_type != DataType::String);
                     if let Some(open) = collection.and_then(|data_type| Open::decode(data_type, &bytes).ok())
                     {
-                        row.content =
-                            Content::Open { open: Arc::new(open), expires_at: row.content.expires_at() };
+                        row.content = Content::Open {
+                            open: Arc::new(open),
+                            expires_at: row.content.expires_at(),
+                            is_blessed: row.content.is_blessed(),
+                        };
                     } else {
                         row.content = row.content.with_bytes(bytes);
                         let row = row.clone();

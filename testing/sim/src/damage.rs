@@ -54,7 +54,12 @@ fn garble(row: &mut Row, random: &mut Random) {
         (4, content) => *content = content.expiring(Some(UnixMillis(1))),
         (5, content) => *content = Content::Tombstone,
         (6, content) => {
-            *content = Content::Value { data_type: DataType::Set, data: Bytes::new(), expires_at: None }
+            *content = Content::Value {
+                data_type: DataType::Set,
+                data: Bytes::new(),
+                expires_at: None,
+                is_blessed: false,
+            }
         }
         (7, _) | (_, Content::Tombstone | Content::Open { .. }) => row.clock = VectorClock::new(),
         (_, Content::Value { data, .. }) => *data = flipped(data, random),

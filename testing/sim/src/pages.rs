@@ -77,7 +77,11 @@ impl World {
                     return;
                 }
                 let open = if is_stored { write.pages.finish().ok() } else { None };
-                let packed = open.map(|open| Content::Open { open: Arc::new(open), expires_at: None });
+                let packed = open.map(|open| Content::Open {
+                    open: Arc::new(open),
+                    expires_at: None,
+                    is_blessed: false,
+                });
                 self.with_core(frontend, |core| core.packed(write.waiter, packed));
             }
             PageStep::BeginSweep(key, listed) => {

@@ -46,7 +46,9 @@ impl Values {
         let before = before.and_then(Content::open).map(|open| open.value().clone());
         match self.value(operation, before, number) {
             Value::String(digits) => Content::string(digits, expires_at),
-            collection => Content::Open { open: Arc::new(Open::made(collection)), expires_at },
+            collection => {
+                Content::Open { open: Arc::new(Open::made(collection)), expires_at, is_blessed: false }
+            }
         }
     }
 

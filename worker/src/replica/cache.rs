@@ -202,7 +202,7 @@ mod tests {
             Content::string("", None),
             Content::string("value", Some(UnixMillis(1_700_000_000_000))),
             Content::string(vec![b'v'; 2_000], None),
-            Content::Large { data_type: DataType::String, body, expires_at: None },
+            Content::Large { data_type: DataType::String, body, expires_at: None, is_blessed: false },
         ];
         let clock = (1..=3).fold(VectorClock::new(), |clock, n| clock.with_dot(Incarnation(n << 60), n));
         for (content, database) in

@@ -208,7 +208,7 @@ pub(super) fn encode_rows<'a>(rows: impl Iterator<Item = &'a Row> + Clone) -> Ve
         incarnations.put_ballot(&mut out, row.ballot);
         incarnations.put_clock(&mut out, &row.clock);
         let (body, expires_at) = (row.content.body(), row.content.expires_at());
-        let code = row.content.data_type().map_or(TOMBSTONE, DataType::code);
+        let code = row.content.kind();
         let database = row.key.database();
         let is_numbered = database != Database::ZERO;
         let flag = |is_set, flag| if is_set { flag } else { 0 };
@@ -258,17 +258,17 @@ fn take_rows(mut bytes: &[u8]) -> Option<Vec<Row>> {
         let content = match code & !(IN_DATABASE | CHECKED) {
             TOMBSTONE => Content::Tombstone,
             code => {
-                let data_type = DataType::from_code(code & !APART)?;
+                let (data_type, is_blessed) = DataType::from_kind(code & !APART)?;
                 let expires_at = match take_byte(input)? {
                     0 => None,
                     _ => Some(UnixMillis(i64::from_be_bytes(*take_chunk(input)?))),
                 };
                 if code & APART == 0 {
-                    Content::Value { data_type, data: take_bytes(input)?, expires_at }
+                    Content::Value { data_type, data: take_bytes(input)?, expires_at, is_blessed }
                 } else {
                     let mut number = || take_chunk(input).map(|chunk| u64::from_be_bytes(*chunk));
                     let id = BodyId { incarnation: Incarnation(number()?), seq: number()? };
-                    Content::Large { data_type, body: Body::new(id, number()?), expires_at }
+                    Content::Large { data_type, body: Body::new(id, number()?), expires_at, is_blessed }
                 }
             }
         };

@@ -467,7 +467,12 @@ fn listed(rows: &[Row]) -> Vec<Listed> {
 pub(crate) async fn a_listing_shows_what_is_live_and_nothing_else(fixture: &dyn Fixture) {
     let (store, _) = opened(fixture).await;
     let hash = |key: &str, seq| {
-        let content = Content::Value { data_type: DataType::Hash, data: "v".into(), expires_at: None };
+        let content = Content::Value {
+            data_type: DataType::Hash,
+            data: "v".into(),
+            expires_at: None,
+            is_blessed: true,
+        };
         Row { content, ..row(key, seq, "") }
     };
     let rows = [
@@ -1140,7 +1145,7 @@ pub(crate) async fn drop_loose_bodies(store: &dyn Store) -> usize {
 }
 
 pub(crate) fn large(key: &str, seq: u64, body: Body) -> Row {
-    let content = Content::Large { data_type: DataType::String, body, expires_at: None };
+    let content = Content::Large { data_type: DataType::String, body, expires_at: None, is_blessed: false };
     Row { content, ..row(key, seq, "") }
 }
 

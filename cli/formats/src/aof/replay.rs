@@ -46,8 +46,7 @@ impl Replay {
     pub(crate) fn insert(&mut self, entry: Entry) {
         match entry {
             Entry::Record(record) => {
-                let Record { database, key, value, expires_at } = *record;
-                self.keys(database).insert(key, Ok(commands::Entry { value, expires_at }));
+                self.keys(record.database).insert(record.key.clone(), Ok(record.to_entry()));
             }
             Entry::Skipped { database, key, reason } => drop(self.keys(database).insert(key, Err(reason))),
             Entry::Library(text) => self.add_library(text),
@@ -117,7 +116,11 @@ impl Replay {
         let is_blind = row.group == "generic" && row.name != "sort";
         let mut before = Vec::new();
         for used in &call.keys {
-            let entry = match self.get(&used.key).filter(|_| used.access != Access::Overwrite) {
+            // A blessing outlasts the value that is overwritten.
+            let is_needed = |held: &&ReplayedKey| {
+                used.access != Access::Overwrite || held.as_ref().is_ok_and(|entry| entry.is_blessed)
+            };
+            let entry = match self.get(&used.key).filter(is_needed) {
                 Some(Err(_)) if is_blind => Some(commands::Entry::string("", None)),
                 held => held.cloned().transpose()?,
             };
@@ -204,9 +207,9 @@ impl Replay {
     pub(crate) fn into_entries(self) -> impl Iterator<Item = Entry> {
         let keys = self.databases.into_iter().flat_map(|(database, keys)| {
             keys.into_iter().map(move |(key, held)| match held {
-                Ok(commands::Entry { value, expires_at }) => {
-                    let value = value.string().map_or(value, Value::String);
-                    Entry::Record(Box::new(Record { database, key, value, expires_at }))
+                Ok(entry) => {
+                    let value = entry.value.string().map_or(entry.value, Value::String);
+                    Entry::Record(Box::new(Record::new(database, key, commands::Entry { value, ..entry })))
                 }
                 Err(reason) => Entry::Skipped { database, key, reason },
             })
@@ -221,13 +224,14 @@ impl Replay {
 /// for stream commands, which record when a consumer was seen.
 fn depends_on_time(row: &Command, words: &[Bytes]) -> bool {
     let has_relative_expiry = |skipped: usize| {
-        let options = words.iter().skip(skipped).take_while(|word| !is(word, "fields"));
+        let options =
+            words.iter().skip(skipped).take_while(|word| !is(word, "fields") && !is(word, "members"));
         { options }.any(|word| is(word, "ex") || is(word, "px"))
     };
     match row.name {
-        "expire" | "pexpire" | "setex" | "psetex" | "hexpire" | "hpexpire" => true,
+        "expire" | "pexpire" | "setex" | "psetex" | "hexpire" | "hpexpire" | "sexpire" | "spexpire" => true,
         "set" => has_relative_expiry(3),
-        "getex" | "hgetex" | "hsetex" | "increx" => has_relative_expiry(2),
+        "getex" | "hgetex" | "hsetex" | "saddex" | "increx" => has_relative_expiry(2),
         "msetex" => crate::command::number(&words[1])
             .is_some_and(|pairs: u32| has_relative_expiry(2 + 2 * pairs as usize)),
         "restore" => !words.iter().skip(4).any(|word| is(word, "absttl")),

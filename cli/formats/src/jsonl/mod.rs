@@ -14,7 +14,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tercet_commands::double;
-use tercet_common::value::{Bloom, Field, Hash, Json, List, Score, SortedSet, Stream, StreamEntry, json};
+use tercet_common::value::{
+    Bloom, Field, Hash, Json, List, Score, Set, SortedSet, Stream, StreamEntry, json,
+};
 use tercet_common::{UnixMillis, Value};
 use tercet_settings::text;
 
@@ -37,6 +39,8 @@ struct Line<'a> {
     key: Text,
     r#type: String,
     expires_at: Option<i64>,
+    #[serde(default)]
+    blessed: bool,
     #[serde(borrow)]
     value: &'a RawValue,
     stream: Option<StreamState>,
@@ -84,6 +88,17 @@ impl TryFrom<Written> for Text {
 /// One field of an exported hash: its name, its value, and optionally its expiry in Unix milliseconds.
 #[derive(Deserialize)]
 struct HashField(Text, Text, #[serde(default)] Option<i64>);
+
+/// One member of an exported set: its name, or its name and its expiry in Unix milliseconds.
+#[derive(Deserialize)]
+#[serde(
+    untagged,
+    expecting = "expected a string, {\"base64\":…}, or one of them in an array with its expiry"
+)]
+enum SetMember {
+    Lasting(Text),
+    Expiring(Text, i64),
+}
 
 /// Gives each entry to `take`. No line may be longer than `line_bytes_max`. A record whose first line
 /// is only `{`, as `jq` prints it, goes on until its braces are closed.
@@ -187,7 +202,7 @@ fn record(line: Line<'_>) -> anyhow::Result<(Record, Option<Bytes>)> {
     );
     let expires_at =
         expiry(line.expires_at.or(line.expires_at_ms)).with_context(|| format!("key {}", shown(&key)))?;
-    let record = Record { database: line.db, key, value, expires_at };
+    let record = Record { database: line.db, key, value, expires_at, is_blessed: line.blessed };
     let media_type = line.content_type.map(|name| document::media_type_record(&record, &name)).transpose()?;
     Ok((record, media_type))
 }
@@ -207,7 +222,17 @@ fn value(data_type: &str, json: &str, state: Option<StreamState>) -> anyhow::Res
     Ok(match data_type {
         "string" => Value::String(parse::<Text>(json)?.0),
         "list" => list(parse::<Vec<Text>>(json)?.into_iter().map(|item| item.0)),
-        "set" => Value::Set(parse::<Vec<Text>>(json)?.into_iter().map(|member| member.0).collect()),
+        "set" => {
+            let members = parse::<Vec<SetMember>>(json)?;
+            let name = |(SetMember::Lasting(name) | SetMember::Expiring(name, _)): &SetMember| name.0.clone();
+            let mut set = Set::from_iter(members.iter().map(name));
+            for member in members {
+                if let SetMember::Expiring(name, at) = member {
+                    set.insert_until(name.0, expiry(Some(at))?);
+                }
+            }
+            Value::Set(set)
+        }
         "hash" => {
             let field = |HashField(name, value, at)| Ok((name.0, value.0, expiry(at)?));
             hash(parse::<Vec<_>>(json)?.into_iter().map(field).collect::<anyhow::Result<Vec<_>>>()?)

@@ -79,12 +79,13 @@ fn fields_that_expire_in_keydb_expire_here() {
 }
 
 #[test]
-fn a_set_whose_members_expire_is_named_instead_of_kept_for_good() {
+fn members_keep_their_expiry_in_a_set_and_a_sorted_set_is_named() {
     let (set, sorted_set) = (b"\x02\x01k\x02\x01a\x01b", b"\x03\x01k\x02\x01a\x011\x01b\x012");
     let expiries = [member_expiry("a"), member_expiry("b")].concat();
-    for items in [[&set[..], &expiries], [sorted_set, &expiries], [b"\x20\x01k\x01\x01a", b"\xc0\x09"]] {
-        assert!(reason(&file_of(9, &[&items.concat(), NEXT])).starts_with("some of its members expire"));
-    }
+    assert!(reason(&file_of(9, &[sorted_set, &expiries, NEXT])).starts_with("some of its members expire"));
+    store(&[&file_of(9, &[set, &expiries])]).script("spexpiretime k members 1 a => [:4102444800123]");
+    store(&[&file_of(9, &[b"\x20\x01k\x01\x01a\xc2\0\0\0\x40"])])
+        .script("sexpiretime k members 1 a => [:2748951424]");
     assert_eq!(contents(&[&aof("SADD k a; PEXPIREMEMBERAT k a 4102444800123")]), "0:k?");
     for items in [[&set[..], &member_expiry("gone")], [b"\x20\x01k\x02\x01a\xc0\xff", b"\x01b\xc0\xff"]] {
         store(&[&file_of(9, &items)]).script("scard k => :2");
@@ -125,16 +126,31 @@ fn other_types_of_keydb_and_dragonfly_are_skipped_by_name() {
 }
 
 #[test]
-fn new_types_of_redis_and_valkey_are_skipped_by_name() {
+fn blessings_and_expiring_members_of_redis_are_read_in_every_form() {
     let earliest = &4_102_444_800_123_u64.to_le_bytes()[..];
+    let packed = [b"\x19\x19\0\0\0\x04\0\x81a\x02\xf4", earliest, b"\x09\x81b\x02\x00\x01\xff"].concat();
+    let commands =
+        "SET k 1; BLESS SET k NO-EVICT; SADD n a b; SUNIONSTORE k n; SADDEX k PXAT 4102444800123 MEMBERS 1 a";
+    for file in [
+        file_of(17, &[b"\xf1\x22\x01k", earliest, &packed, NEXT]),
+        file_of(17, &[b"\xf1\x23\x01k", earliest, b"\x02\x01\x01a\x00\x01b", NEXT]),
+        aof(commands),
+        br#"{"key":"k","type":"set","blessed":true,"value":[["a",4102444800123],"b"]}{"key":"n","type":"string","value":""}"#.to_vec(),
+    ] {
+        store(&[&file]).script(
+            r#"
+            spexpiretime k members 2 a b => [:4102444800123, :-1]
+            bless get k => ["NO-EVICT"]
+            bless get n => []
+            "#,
+        );
+    }
+}
+
+#[test]
+fn new_types_of_redis_and_valkey_are_skipped_by_name() {
     for (version, value, name) in [
         (17, b"\x21\x01k\x09\x03abc".to_vec(), "a compressed bitmap"),
-        (
-            17,
-            [b"\x22\x01k", earliest, b"\x0c\x0c\0\0\0\x02\0\x81a\x02\x07\x01\xff"].concat(),
-            "members expire",
-        ),
-        (17, [b"\x23\x01k", earliest, b"\x02\x01\x01a\x00\x01b"].concat(), "members expire"),
         (81, b"\x17\x01k\x02\x01p\x01\x01f\x01v\x01q\x01\x01g\xc0\x07".to_vec(), "a path hash"),
     ] {
         assert!(reason(&file_of(version, &[&value, NEXT])).contains(name), "{name}");

@@ -447,7 +447,7 @@ async fn a_large_logged_value_is_replayed_although_a_later_disk_lacks_its_holder
 async fn the_body_of_a_logged_value_reaches_every_disk_with_its_holder() {
     let (mut rig, body) = (Rig::new(3).await, Body::new(BodyId::new(Incarnation(7), 1), 3));
     let holder = Holder { owner: RowId::of(&key("{t}k")), body: body.id }.key();
-    let large = Content::Large { data_type: DataType::String, body, expires_at: None };
+    let large = Content::Large { data_type: DataType::String, body, expires_at: None, is_blessed: false };
     let at = PieceOf { place: tercet_worker::store::body_place(&holder), body, nth: 0 };
     rig.put_head(ALL, 0).await;
     rig.disk(0).await.store.keep_piece(at, Piece::new(at.place.1, body.id, 0, "abc".into())).await.unwrap();

@@ -60,9 +60,12 @@ async fn the_report_names_the_metadata_of_each_lost_partition() {
         let mut rig = Rig::new(4).await.only(&[left]);
         let lost = homes.iter().filter(|(_, key)| without(&rig, key.partition()) == left);
         let expected = BTreeMap::from_iter(lost.map(|(metadata, _)| (*metadata, Fate::Lost)));
-        let has_lost_marker = without(&rig, names::field_expiry().partition()) == left;
+        let markers = [names::field_expiry(), names::blessings()]
+            .map(|key| (without(&rig, key.partition()) == left, key));
         assert_eq!(rig.recover().await.metadata, expected);
-        assert_eq!(rig.get(&names::field_expiry()).is_some(), has_lost_marker);
+        for (is_lost, key) in markers {
+            assert_eq!(rig.get(&key).is_some(), is_lost);
+        }
     }
 }
 

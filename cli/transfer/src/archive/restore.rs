@@ -169,14 +169,14 @@ fn check(mut replay: Replay, moment: UnixMillis) -> anyhow::Result<ExitCode> {
 /// its key may be in a later bucket.
 fn load(
     loader: &mut Loader,
-    Restored { key, value, expires_at }: Restored,
+    Restored { key, value, expires_at, is_blessed }: Restored,
     selection: &Selection,
     media_types: &mut Vec<Bytes>,
 ) -> anyhow::Result<()> {
     if !key.database().is_hidden() {
         let (database, key) = (key.database().get().into(), key.bytes());
         return loader.entry(match value {
-            Ok(value) => Entry::Record(Box::new(Record { database, key, value, expires_at })),
+            Ok(value) => Entry::Record(Box::new(Record { database, key, value, expires_at, is_blessed })),
             Err(damaged) => Entry::Skipped { database, key, reason: damaged.to_string() },
         });
     }

@@ -292,8 +292,7 @@ impl<'a> Mirror<'a> {
         self.check_source()?;
         let version = match &found {
             Some(Entry::Record(record)) => {
-                let field_expires_at =
-                    if let Value::Hash(hash) = &record.value { hash.next_expiry() } else { None };
+                let field_expires_at = record.value.next_expiry();
                 Some(Version { history, offset, expires_at: record.expires_at, field_expires_at })
             }
             _ => None,

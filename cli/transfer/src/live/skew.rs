@@ -48,7 +48,7 @@ impl Skew {
         UnixMillis(at.0.saturating_add(self.0).max(1))
     }
 
-    /// Translates the expiry of the key, and those of its fields.
+    /// Translates the expiry of the key, and those of its elements.
     pub(super) fn translate_record(self, record: &mut Record) {
         if self == Self::default() {
             return;
@@ -68,12 +68,19 @@ impl Skew {
             }
             *hash = translated;
         }
+        if let Value::Set(set) = &mut record.value
+            && set.has_expiries()
+        {
+            for (member, expires_at) in set.clone().with_expiries() {
+                set.insert_until(member, expires_at.map(|at| self.translate(at)));
+            }
+        }
     }
 }
 
-/// Whether the key or one of its fields expires.
+/// Whether the key or one of its elements expires.
 pub(super) fn has_expiry(record: &Record) -> bool {
-    record.expires_at.is_some() || matches!(&record.value, Value::Hash(hash) if hash.next_expiry().is_some())
+    record.expires_at.is_some() || record.value.next_expiry().is_some()
 }
 
 #[cfg(test)]
@@ -113,6 +120,7 @@ mod tests {
                 key: "k".into(),
                 value: Value::Hash(hash),
                 expires_at: Some(UnixMillis(2_000 + later)),
+                is_blessed: false,
             }
         };
         let (mut found, expected) = (record(0), record(60_000));

@@ -49,6 +49,8 @@ pub(crate) struct Source {
     pub(crate) selection: Selection,
     /// Whether the source has PEXPIRETIME. Before Redis 7, an expiry can only be read as a time to live.
     has_expiretime: bool,
+    /// Whether the source answers `BLESS GET`, as Redis 8.12 and Tercet do.
+    has_bless: bool,
     /// The skew of each node's clock, when it was last read.
     skews: HashMap<String, Skew>,
     /// What the nodes have told about their past. They are asked from the first use of [`Self::history`] on.
@@ -62,7 +64,11 @@ impl Source {
         let is_redirected = |error: anyhow::Error| error.downcast_ref().is_some_and(is_redirection);
         let topology = Topology { primaries: [seed.address().to_owned()].into(), ..Topology::default() };
         let has_expiretime = probe.map_or_else(is_redirected, |_| true);
-        Self { seed, topology, database, has_expiretime, ..Self::default() }
+        let has_bless = seed.call::<Value>(&ask_blessing(b"")).map_or_else(
+            |error| error.downcast_ref().is_some_and(is_missing_key) || is_redirected(error),
+            |_| true,
+        );
+        Self { seed, topology, database, has_expiretime, has_bless, ..Self::default() }
     }
 
     /// A further client of the node that the user has named.
@@ -266,8 +272,11 @@ impl Source {
     }
 
     fn dump(&mut self, node: Option<&str>, database: u64, keys: &[Bytes]) -> anyhow::Result<Vec<Answer>> {
-        let names = self.dump_commands();
-        self.ask(node, database, keys, |key| names.map(|name| on(name, key)).into())
+        let (names, has_bless) = (self.dump_commands(), self.has_bless);
+        let commands = |key: &[u8]| {
+            names.iter().map(|name| on(name, key)).chain(has_bless.then(|| ask_blessing(key))).collect()
+        };
+        self.ask(node, database, keys, commands)
     }
 
     /// Translates the expiry times of a key from `node` to the cluster's clock. `skews` has those that were read for
@@ -330,18 +339,23 @@ impl Source {
         key: &Bytes,
         cluster: &mut Client,
     ) -> anyhow::Result<(Found, String, u64)> {
-        let [dump, expiry] = self.dump_commands();
+        let ([dump, expiry], has_bless) = (self.dump_commands(), self.has_bless);
         let transaction = |key: &[u8]| {
-            vec![cmd("MULTI"), on(dump, key), on(expiry, key), on("INFO", b"replication"), cmd("EXEC")]
+            let commands =
+                [cmd("MULTI"), on(dump, key), on(expiry, key), on("INFO", b"replication"), cmd("EXEC")];
+            // This comes afterwards, because it fails for a missing key. A BLESS in between does no harm if it is repeated.
+            commands.into_iter().chain(has_bless.then(|| ask_blessing(key))).collect()
         };
         let mut answers = self.ask(Some(node), database, std::slice::from_ref(key), transaction)?;
         let Answer { node, mut replies } = answers.pop().unwrap_or_default();
+        let blessing = replies.pop_if(|_| has_bless);
         let result = replies.pop().unwrap_or(Value::Nil);
         let (dump, expiry, info): (Value, Value, String) = FromRedisValue::from_redis_value(result)?;
         let mut info = info_fields(&info);
         let mut field = |name| info.remove(name).with_context(|| format!("INFO has no {name}"));
         let (history, offset) = (field("master_replid")?, field("master_repl_offset")?.parse()?);
-        let mut found = self.found(database, key, vec![dump, expiry], cluster)?;
+        let mut found =
+            self.found(database, key, [dump, expiry].into_iter().chain(blessing).collect(), cluster)?;
         self.translate(&mut found, node, &mut HashMap::new(), cluster)?;
         Ok((found, history, offset))
     }
@@ -379,14 +393,17 @@ impl Source {
         ["DUMP", if self.has_expiretime { "PEXPIRETIME" } else { "PTTL" }]
     }
 
-    /// Makes an entry of the replies to [`Self::dump_commands`]. A time to live counts from the time of `cluster`.
+    /// Makes an entry of the replies to [`Self::dump_commands`] and, if the source has it, to `BLESS GET`. A time to live
+    /// counts from the time of `cluster`.
     fn found(
         &self,
         database: u64,
         key: &Bytes,
-        replies: Vec<Value>,
+        mut replies: Vec<Value>,
         cluster: &mut Client,
     ) -> anyhow::Result<Found> {
+        let is_blessed =
+            matches!(replies.pop_if(|_| self.has_bless), Some(Value::Array(flags)) if !flags.is_empty());
         let (payload, expiry): (Option<Vec<u8>>, i64) =
             FromRedisValue::from_redis_value(Value::Array(replies))?;
         // -1: it does not expire. -2: it went away between the two commands.
@@ -395,7 +412,7 @@ impl Source {
         let (key, expires_at) =
             (key.clone(), (expiry >= 0).then_some(UnixMillis(base.saturating_add(expiry))));
         Ok(Some(match read_dump(&payload, VALUE_BYTES_MAX) {
-            Ok(value) => Entry::Record(Box::new(Record { database, key, value, expires_at })),
+            Ok(value) => Entry::Record(Box::new(Record { database, key, value, expires_at, is_blessed })),
             Err(error) => Entry::Skipped { database, key, reason: error.to_string() },
         }))
     }
@@ -469,7 +486,12 @@ impl Source {
             Ok(connection.pipeline(commands.chain(&infos).map(Cmd::get_packed_command))?)
         })?;
         let infos = replies.split_off(replies.len() - infos.len());
-        let mut replies = replies.into_iter().skip(is_asking.into()).step_by(1 + usize::from(is_asking));
+        // BLESS GET fails for a key that has just gone, which is no failure of the source.
+        let or_nil = |reply: Reply| {
+            reply.or_else(|refusal| if is_missing_key(&refusal) { Ok(Value::Nil) } else { Err(refusal) })
+        };
+        let mut replies =
+            replies.into_iter().map(or_nil).skip(is_asking.into()).step_by(1 + usize::from(is_asking));
         let replies: Vec<Vec<Reply>> =
             groups.iter().map(|group| replies.by_ref().take(group.len()).collect()).collect();
         // A node that only redirects may be a former primary, whose past does not matter.
@@ -500,6 +522,14 @@ fn mark_in(replies: Vec<Reply>) -> anyhow::Result<Mark> {
 
 fn is_redirection(refusal: &Refusal) -> bool {
     refusal.is_moved() || refusal.code == "ASK"
+}
+
+fn is_missing_key(refusal: &Refusal) -> bool {
+    refusal.text.ends_with("no such key")
+}
+
+fn ask_blessing(key: &[u8]) -> Cmd {
+    on("BLESS", b"GET").arg(key).clone()
 }
 
 fn on(name: &str, key: &[u8]) -> Cmd {

@@ -16,8 +16,8 @@ use std::fmt;
 use anyhow::ensure;
 use bytes::Bytes;
 use redis::{Cmd, cmd};
+use tercet_common::UnixMillis;
 use tercet_common::key::hash_slot;
-use tercet_common::{UnixMillis, Value};
 use tercet_formats::{Entry, media_type};
 
 pub(crate) use self::definitions::Kinds;
@@ -64,6 +64,8 @@ pub(crate) struct Loader {
     labels: HashSet<String>,
     /// The keys that were named because an application has written them, so that each is named once.
     conflicts: HashSet<NameHash>,
+    /// The keys that this run has stored with a blessing.
+    blessed: HashSet<NameHash>,
     /// Whether the cluster has refused or evicted something that another run could load once the cause is fixed.
     is_worth_repeating: bool,
     loaded: Loaded,
@@ -88,6 +90,7 @@ impl Loader {
             batch_bytes: 0,
             labels: HashSet::new(),
             conflicts: HashSet::new(),
+            blessed: HashSet::new(),
             is_worth_repeating: false,
             loaded: Loaded::default(),
         }
@@ -174,7 +177,10 @@ impl Loader {
             ends_at: end_of(record),
         };
         let Some(existing) = self.admit(&write)? else { return Ok(true) };
-        if let Some(command) = commands::whole(record, self.fit.value_bytes_max, existing) {
+        // SET and RESTORE would keep a blessing that the source has cleared since, but staging replaces the whole key.
+        let is_cleared = !record.is_blessed && !self.blessed.is_empty() && self.blessed.remove(&write.name());
+        self.blessed.extend(record.is_blessed.then(|| write.name()));
+        if !is_cleared && let Some(command) = commands::whole(record, self.fit.value_bytes_max, existing) {
             return self.queue(write, &command).map(|()| true);
         }
         self.flush()?;
@@ -425,10 +431,9 @@ impl Loader {
     }
 }
 
-/// The time at which a key expires, or the last of its fields does.
+/// The time at which a key expires, or the last of its elements does.
 fn end_of(record: &Record) -> Option<UnixMillis> {
-    let of_fields = if let Value::Hash(hash) = &record.value { hash.end() } else { None };
-    record.expires_at.into_iter().chain(of_fields).min()
+    record.expires_at.into_iter().chain(record.value.end()).min()
 }
 
 /// Reads the version that the key of `write` has in the cluster, and then the cluster's time.

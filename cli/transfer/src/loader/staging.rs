@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use redis::{Cmd, Value, cmd};
+use tercet_commands::generic::bless::NO_EVICT;
 use tercet_common::UnixMillis;
 use tercet_common::key::hash_slot;
 use tercet_formats::Record;
@@ -88,7 +89,7 @@ fn build(connection: &mut Connection, record: &Record, staged: &str, now: UnixMi
     Ok(())
 }
 
-/// Gives the staged value the record's expiry and name, in one transaction with the commands of `stamping`.
+/// Gives the staged value the record's expiry, blessing and name, in one transaction with the commands of `stamping`.
 fn rename(
     connection: &mut Connection,
     record: &Record,
@@ -101,12 +102,15 @@ fn rename(
         None => cmd("PERSIST").arg(staged).clone(),
     };
     let name = if existing == Existing::Replace { "RENAME" } else { "RENAMENX" };
-    let own = [&expiry, cmd(name).arg(staged).arg(&record.key[..])].map(Cmd::get_packed_command);
+    let blessing = record.is_blessed.then(|| cmd("BLESS").arg("SET").arg(staged).arg(NO_EVICT).clone());
+    let rename = cmd(name).arg(staged).arg(&record.key[..]).clone();
+    let own =
+        Vec::from_iter([&expiry].into_iter().chain(&blessing).chain([&rename]).map(Cmd::get_packed_command));
     let renaming = Duration::from_secs((record.value.stored_len() / RENAMED_BYTES_PER_SECOND) as u64);
     connection.set_timeout(SILENCE_MAX + renaming)?;
     let replies = connection.transaction(own.iter().chain(&stamping));
     connection.set_timeout(SILENCE_MAX)?;
-    Ok(match replies?.swap_remove(1) {
+    Ok(match replies?.swap_remove(own.len() - 1) {
         Ok(Value::Int(0)) => Outcome::Exists,
         Ok(_) => Outcome::Written,
         Err(refusal) => Outcome::RefusedWithStamp(refusal),

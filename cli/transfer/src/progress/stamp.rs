@@ -41,7 +41,13 @@ impl Version {
     pub(crate) fn of(record: &Record, now: UnixMillis) -> Self {
         let content = match &record.value {
             Value::String(bytes) => xxh3_64(bytes),
-            Value::Set(set) => set.iter().map(|member| xxh3_64(&member)).fold(1, u64::wrapping_add),
+            Value::Set(set) => {
+                let members = set.with_expiries().filter(|(_, at)| at.is_none_or(|at| !at.is_over(now)));
+                // The seed 0 gives the hash without a seed, which the stamps of earlier releases have.
+                members
+                    .map(|(member, at)| xxh3_64_with_seed(&member, at.map_or(0, |at| at.0.cast_unsigned())))
+                    .fold(1, u64::wrapping_add)
+            }
             Value::Hash(hash) => {
                 let fields = hash.iter(now).map(|(name, field)| {
                     let expiry = field.expires_at.map_or(0, |at| at.0.cast_unsigned());
@@ -51,6 +57,7 @@ impl Version {
             }
             value => xxh3_64(&rdb::dump(value)),
         };
+        let content = content ^ u64::from(record.is_blessed);
         let millis = record.expires_at.map_or(0, |at| at.0);
         let content = xxh3_64_with_seed(&content.to_be_bytes(), millis.cast_unsigned()) >> 32;
         Self(content.max(1) << 32 | (millis / 1000).clamp(0, u32::MAX.into()).cast_unsigned())
@@ -164,7 +171,10 @@ mod tests {
     fn only_an_expiry_explains_that_a_key_is_gone() {
         let version = |at: Option<i64>| {
             let (value, expires_at) = (Value::String("v".into()), at.map(UnixMillis));
-            Version::of(&Record { database: 0, key: "k".into(), value, expires_at }, UnixMillis(0))
+            Version::of(
+                &Record { database: 0, key: "k".into(), value, expires_at, is_blessed: false },
+                UnixMillis(0),
+            )
         };
         for (at, is_explained) in [(None, false), (Some(9_000), false), (Some(4_000), true)] {
             assert_eq!(version(at).explains(Version::ABSENT, UnixMillis(5_000)), is_explained, "{at:?}");

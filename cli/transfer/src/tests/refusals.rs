@@ -28,7 +28,9 @@ fn source() -> Option<(Node, String)> {
 fn interrupt(target: &mut Node, name: &str) {
     let mut loader = crate::import::loader(&mut target.client, name, Terms::default()).unwrap();
     let value = tercet_common::Value::String("1".into());
-    loader.record(&crate::Record { database: 0, key: "a".into(), value, expires_at: None }).unwrap();
+    loader
+        .record(&crate::Record { database: 0, key: "a".into(), value, expires_at: None, is_blessed: false })
+        .unwrap();
     loader.flush().unwrap();
 }
 

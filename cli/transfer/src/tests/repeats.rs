@@ -269,7 +269,9 @@ fn a_key_that_has_expired_is_not_taken_for_an_evicted_one() {
     let late = tercet_common::UnixMillis(4_102_444_800_000);
     for (key, expires_at) in [("expires", Some(soon)), ("evicted", Some(late)), ("stays", None)] {
         let value = tercet_common::Value::String("1".into());
-        loader.record(&crate::Record { database: 0, key: key.into(), value, expires_at }).unwrap();
+        loader
+            .record(&crate::Record { database: 0, key: key.into(), value, expires_at, is_blessed: false })
+            .unwrap();
     }
     loader.flush().unwrap();
     while target.run("EXISTS expires") == Value::Int(1) {}

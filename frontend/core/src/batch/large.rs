@@ -91,11 +91,11 @@ impl Batch {
         match &row.content {
             // A sweep must find a root in its row.
             content if content.root().is_some() => {}
-            Content::Value { data_type, data, expires_at } => {
+            &Content::Value { data_type, ref data, expires_at, is_blessed } => {
                 let holder = Holder::parse(&row.key);
                 if let Some(body) = self.body_of(data) {
                     self.moved = Some((data.clone(), body));
-                    row.content = Content::Large { data_type: *data_type, body, expires_at: *expires_at };
+                    row.content = Content::Large { data_type, body, expires_at, is_blessed };
                 } else if holder.is_some() || data.len() > tuning.inline_bytes_max {
                     let id = holder.map_or_else(|| sequence.next_body_id(), |holder| holder.body);
                     return Some(TransferJob::Move(

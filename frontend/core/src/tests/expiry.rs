@@ -107,7 +107,10 @@ fn a_collected_version_leaves_the_cache_of_decoded_collections() {
         Value::Set(["a"].into_iter().map(Into::into).collect::<Set>()).encode(),
         string.content.expires_at(),
     );
-    let row = Row { content: Content::Value { data_type: DataType::Set, data, expires_at }, ..string };
+    let row = Row {
+        content: Content::Value { data_type: DataType::Set, data, expires_at, is_blessed: false },
+        ..string
+    };
     let decoded = world.cores[0].opened(&row).unwrap();
     assert!(Arc::ptr_eq(&decoded, &world.cores[0].opened(&row).unwrap()));
     assert!(begin_collecting(&mut world, &row) && finish_collecting(&mut world, &row));

@@ -14,6 +14,7 @@ fn large() -> Content {
     Content::Open {
         open: Arc::new(Open::made(Value::Rope(Rope::from(&[b'x'; 20_000][..])))),
         expires_at: None,
+        is_blessed: false,
     }
 }
 
@@ -77,8 +78,10 @@ fn a_collection_in_a_body_moves_into_pages_when_it_is_read_or_written() {
         world.run_all();
         for replica in &mut world.replicas {
             let row = replica.rows.get_mut(&key("k")).unwrap();
-            (row.content, row.checksum) =
-                (Content::Large { data_type: DataType::Set, body, expires_at: None }, None);
+            (row.content, row.checksum) = (
+                Content::Large { data_type: DataType::Set, body, expires_at: None, is_blessed: false },
+                None,
+            );
         }
         let (row, open) = (
             world.replicas[0].rows[&key("k")].clone(),

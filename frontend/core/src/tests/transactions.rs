@@ -67,7 +67,7 @@ fn set_of(members: &[&str]) -> Set {
 }
 
 fn content(set: Set) -> Content {
-    Content::Open { open: Arc::new(Open::made(Value::Set(set))), expires_at: None }
+    Content::Open { open: Arc::new(Open::made(Value::Set(set))), expires_at: None, is_blessed: false }
 }
 
 fn first_set(rows: &Rows) -> Set {

@@ -46,7 +46,10 @@ fn pack(core: &mut Core, Packing { key, open, waiter }: Packing) {
         PAGES.with(|pages| pages.0.lock().insert(name, page));
         true
     });
-    core.packed(waiter, Some(Content::Open { open: Arc::new(write.finish().unwrap()), expires_at: None }));
+    core.packed(
+        waiter,
+        Some(Content::Open { open: Arc::new(write.finish().unwrap()), expires_at: None, is_blessed: false }),
+    );
 }
 
 /// A request or reply on its way.

@@ -38,7 +38,7 @@ pub struct KeyChange {
     pub content: Content,
     /// The encoded edits that turn the previous version into `content`, if it can be derived that way.
     edits: Option<Vec<u8>>,
-    /// Whether `content` has exactly the bytes of the previous version.
+    /// Whether `content` has exactly the bytes and the blessing of the previous version.
     keeps_bytes: bool,
 }
 
@@ -49,6 +49,7 @@ impl KeyChange {
         let edits = content.settle(before.map(|row| &row.content));
         let keeps_bytes = before.is_some_and(|before| {
             matches!(content, Content::Value { .. })
+                && before.content.is_blessed() == content.is_blessed()
                 && std::ptr::eq(before.content.inline_data(), content.inline_data())
         });
         Self { key, content, edits, keeps_bytes }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use hashbrown::HashSet;
 use smallvec::SmallVec;
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::{Content, DataType, Key, Row, UnixMillis};
+use tercet_common::{Content, Key, Row, UnixMillis};
 
 use super::clock::Clock;
 use super::entry::Entry;
@@ -122,10 +122,12 @@ impl ExpiryView {
 }
 
 /// Returns the latest time at which a value that is deleted at `now` may have expired, or `None` if it cannot
-/// have expired. A hash also ends with its last field.
+/// have expired. A hash also ends with its last field, and a set with its last member.
 pub(super) fn expiry_of_deleted(content: &Content, now: UnixMillis) -> Option<UnixMillis> {
-    let is_hash = content.data_type() == Some(DataType::Hash);
-    content.expires_at().filter(|at| at.is_over(now)).or(is_hash.then_some(now))
+    content
+        .expires_at()
+        .filter(|at| at.is_over(now))
+        .or_else(|| content.may_have_expiring_elements().then_some(now))
 }
 
 #[cfg(test)]

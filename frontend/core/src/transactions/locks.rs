@@ -638,7 +638,8 @@ mod tests {
 
         let TwoKeys { core, entries, locks, .. } = &mut TwoKeys::new();
         let body = Body::new(BodyId::in_row(Ballot::ZERO), 2_000_000);
-        let content = Content::Large { data_type: DataType::String, body, expires_at: None };
+        let content =
+            Content::Large { data_type: DataType::String, body, expires_at: None, is_blessed: false };
         let at = entries.pin(core, key("old"), Duration::ZERO);
         entries[at] = loaded(core, "old", Some(Arc::new(Row { content, ..Row::clone(&row("old", None)) })));
         let op = ReadOp { key: key("old"), level: ReadLevel::Quorum, whole: true, done: Box::new(drop) };

@@ -143,7 +143,12 @@ pub fn indexes() -> Key {
     INDEXES.clone()
 }
 
-/// Exists once a hash field has had an expiry, so that other clusters need not look for such hashes.
+/// Exists before any key is blessed, so that other clusters need not look for such keys.
+pub fn blessings() -> Key {
+    key(Database::SHARED, "blessings".to_owned())
+}
+
+/// Exists once a hash field or a set member has had an expiry, so that other clusters need not look for such keys.
 pub fn field_expiry() -> Key {
     key(Database::SHARED, "field-expiry".to_owned())
 }

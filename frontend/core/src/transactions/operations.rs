@@ -51,6 +51,7 @@ pub(super) enum Write {
         data: Bytes,
         body: BodyId,
         expires_at: Option<UnixMillis>,
+        is_blessed: bool,
     },
     /// Applies logged edits and an expiry to the key. A version at or above the ballot `unless` has these
     /// edits already, and is only put again.
@@ -97,7 +98,9 @@ impl Update for Operation {
                 return Change::Keep;
             }
             (Write::Put(content), _) => Some(content.clone()),
-            (Write::PutHeld { data, expires_at, .. }, _) => Some(Content::string(data.clone(), *expires_at)),
+            (Write::PutHeld { data, expires_at, is_blessed, .. }, _) => {
+                Some(Content::string(data.clone(), *expires_at).blessed(*is_blessed))
+            }
             // An earlier attempt has got this far.
             (Write::Quarantine(steps), Some(Row { content, .. }))
                 if content.is_quarantined() && content.inline_data().ends_with(steps) =>
@@ -213,7 +216,7 @@ impl Operations {
         let open = row.content.open().cloned().expect("a version with unwritten pages is open");
         let (key, inbox) = (row.key.clone(), self.inbox.clone());
         let waiter = Waiter::Commit(Box::new(move |packed| {
-            let content = packed.map(|content| content.expiring(row.content.expires_at()));
+            let content = packed.map(|content| content.in_place_of(&row.content));
             let row = content.map(|content| Arc::new(Row { content, ..Row::clone(&row) }));
             inbox(Event::Ended(OperationResult { purpose, result: Ok(Box::default()), row }));
         }));
@@ -366,7 +369,8 @@ mod tests {
     fn written_pages_keep_the_expiry_of_their_version_and_a_failure_gives_no_row() {
         let ((operations, ended), core) = (operations(), &mut core());
         let open = Arc::new(Open::made(Value::Rope(Rope::from(&b"bytes"[..]))));
-        let unwritten = Arc::new(version(5, Content::Open { open, expires_at: Some(NOW) }));
+        let unwritten =
+            Arc::new(version(5, Content::Open { open, expires_at: Some(NOW), is_blessed: false }));
         let root = |expires_at| Content::string("root", expires_at);
         for (packed, expected) in [(Some(root(None)), Some(version(5, root(Some(NOW))))), (None, None)] {
             operations.write_pages(core, unwritten.clone(), Purpose::Pages(7));

@@ -114,11 +114,11 @@ impl Redo {
     }
 
     pub(crate) fn encode(&self, key: &Key, origin: Option<Position>, out: &mut Vec<u8>) {
-        let mut data_type = None;
+        let mut kind = 0;
         let (action, expires_at) = match self {
             Self::Put(content) => match content.clone().packed() {
-                Content::Value { data_type: stored, data, expires_at } => {
-                    data_type = Some(stored);
+                Content::Value { data_type, data, expires_at, is_blessed } => {
+                    kind = data_type.kind(is_blessed);
                     (Action::Value(data), expires_at)
                 }
                 _ => (Action::Delete(true), None),
@@ -129,7 +129,7 @@ impl Redo {
         let step = v1::RedoStep {
             key: key.bytes(),
             database: key.database().get().into(),
-            data_type: data_type.map_or(0, |data_type| data_type.code().into()),
+            data_type: kind.into(),
             expires_at_ms: expires_at.map(|at| at.0),
             action: Some(action),
             origin: origin.map(Into::into),
@@ -214,8 +214,8 @@ fn decode_record(step: v1::RedoStep) -> Option<Record> {
     let redo = match step.action? {
         Action::Delete(_) => Redo::Put(Content::Tombstone),
         Action::Value(data) => {
-            let data_type = DataType::from_code(step.data_type.try_into().ok()?)?;
-            Redo::Put(Content::Value { data_type, data, expires_at })
+            let (data_type, is_blessed) = DataType::from_kind(step.data_type)?;
+            Redo::Put(Content::Value { data_type, data, expires_at, is_blessed })
         }
         Action::OverflowRow(name) => Redo::Apart { name: named_row(name)?, content: None, expires_at },
         Action::Edits(edits) => Redo::Edit { edits: edits.into(), expires_at },

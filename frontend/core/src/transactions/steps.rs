@@ -301,8 +301,10 @@ pub(super) fn encode(key: &Key, steps: &[LoggedStep]) -> Vec<u8> {
 /// Returns the put that has a key's row name the body of this step, if the step is a string with a holder.
 fn put_of_held(step: &LoggedStep) -> Option<Write> {
     let Redo::Apart { name, content: Some(content), .. } = &step.redo else { return None };
-    let Content::Value { data_type: DataType::String, data, expires_at } = content else { return None };
-    Some(Write::PutHeld { data: data.clone(), body: Holder::parse(name)?.body, expires_at: *expires_at })
+    let &Content::Value { data_type: DataType::String, ref data, expires_at, is_blessed } = content else {
+        return None;
+    };
+    Some(Write::PutHeld { data: data.clone(), body: Holder::parse(name)?.body, expires_at, is_blessed })
 }
 
 #[cfg(test)]

@@ -94,6 +94,8 @@ pub enum KeyState {
         /// The type as clients see it. It is `None` for a recovered key whose value is not in the log.
         data_type: Option<DataType>,
         expires_at: Option<UnixMillis>,
+        /// Whether the key is blessed. It is `false` if the type is unknown.
+        is_blessed: bool,
         /// The length of the value in bytes, or 0 if the value is not in the log.
         data_len: usize,
     },
@@ -104,6 +106,7 @@ impl KeyState {
         content.data_type().map_or(Self::Absent, |data_type| Self::Present {
             data_type: Some(data_type.shown()),
             expires_at: content.expires_at(),
+            is_blessed: content.is_blessed(),
             data_len: content.data_len(),
         })
     }
@@ -115,11 +118,11 @@ impl KeyState {
             Redo::Put(content) => return Some(Self::of(content)),
             Redo::Apart { expires_at, .. } | Redo::Edit { expires_at, .. } => *expires_at,
         };
-        let data_type = match &steps[0].redo {
-            Redo::Put(content) => content.data_type().map(DataType::shown),
-            Redo::Apart { .. } | Redo::Edit { .. } => None,
+        let (data_type, is_blessed) = match &steps[0].redo {
+            Redo::Put(content) => (content.data_type().map(DataType::shown), content.is_blessed()),
+            Redo::Apart { .. } | Redo::Edit { .. } => (None, false),
         };
-        Some(Self::Present { data_type, expires_at, data_len: 0 })
+        Some(Self::Present { data_type, expires_at, is_blessed, data_len: 0 })
     }
 
     /// Whether the key exists and has not expired by `now`.

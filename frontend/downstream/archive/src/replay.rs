@@ -35,6 +35,7 @@ pub struct Restored {
     pub key: Key,
     pub value: Result<Value, Damaged>,
     pub expires_at: Option<UnixMillis>,
+    pub is_blessed: bool,
 }
 
 /// The verified records for restoring one moment, sorted by key into temporary files. [`Self::bucket`]
@@ -59,6 +60,7 @@ struct Version {
     /// The type of the value. `None` if the value is damaged, or if there are edits without a value.
     data_type: Option<DataType>,
     data: Vec<u8>,
+    is_blessed: bool,
     edits: Vec<u8>,
     expires_at: Option<UnixMillis>,
 }
@@ -80,8 +82,13 @@ impl Version {
     fn apply(&mut self, record: &Record, is_exact: bool) {
         match record.kind() {
             Kind::Put => {
-                let data_type = record.data_type.try_into().ok().and_then(DataType::from_code);
-                *self = Self { data_type, data: record.data.to_vec(), ..Self::default() };
+                let (data_type, is_blessed) = DataType::from_kind(record.data_type).unzip();
+                *self = Self {
+                    data_type,
+                    is_blessed: is_blessed == Some(true),
+                    data: record.data.to_vec(),
+                    ..Self::default()
+                };
             }
             Kind::Edit => {
                 if is_exact && self.edits.len() > self.data.len().max(EDITS_BYTES) {
@@ -320,6 +327,7 @@ impl Replay {
                         key: Key::new(database, name)?,
                         value: version.take_value(),
                         expires_at,
+                        is_blessed: version.is_blessed,
                     });
                 }
             }

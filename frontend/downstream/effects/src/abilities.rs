@@ -4,6 +4,7 @@
 
 use std::borrow::Cow;
 
+use tercet_commands::Entry;
 use tercet_commands::rdb::{Trailers, disputed_entries};
 use tercet_common::Value;
 use tercet_common::value::{Field, Hash, Stream, StreamId};
@@ -20,6 +21,8 @@ pub struct FollowerFeatures {
     /// Whether the follower supports expiring hash fields in the form of Redis 7.4. Valkey has the
     /// same commands, but another form in files.
     pub field_expiry: bool,
+    /// Whether the follower has the expiring set members and the blessed keys of Redis 8.12.
+    pub member_expiry: bool,
     pub json: bool,
     /// The form of streams that the follower expects, if its handshake shows that.
     pub trailers: Option<Trailers>,
@@ -35,6 +38,10 @@ pub enum Omission {
     Bloom,
     #[display("the expiry of hash fields")]
     FieldExpiry,
+    #[display("the expiry of set members")]
+    MemberExpiry,
+    #[display("the marks of BLESS")]
+    Blessing,
     #[display("the IDMP state of streams")]
     StreamIdempotence,
     #[display("the XNACK state of streams")]
@@ -47,10 +54,16 @@ pub enum Omission {
 }
 
 impl FollowerFeatures {
-    /// Returns the RDB version for the header of the follower's snapshot: that of Redis 7.4 if the follower
-    /// has expiring hash fields, and otherwise that of 7.0.
+    /// Returns the RDB version for the header of the follower's snapshot: that of Redis 8.12 if the follower
+    /// has expiring set members, that of 7.4 if it has expiring hash fields, and otherwise that of 7.0.
     pub fn rdb_version(self) -> u16 {
-        if self.field_expiry { 12 } else { 10 }
+        if self.member_expiry {
+            17
+        } else if self.field_expiry {
+            12
+        } else {
+            10
+        }
     }
 
     /// Returns the reason why the follower cannot hold this value at all, or `None` if it can.
@@ -64,6 +77,11 @@ impl FollowerFeatures {
         }
     }
 
+    /// Returns the omission if this key is blessed, and the follower cannot know that.
+    pub(crate) fn missing_blessing(self, entry: &Entry) -> Option<Omission> {
+        (entry.is_blessed && !self.member_expiry).then_some(Omission::Blessing)
+    }
+
     /// Returns the ids of the entries that the follower might misread in an RDB encoding of this stream.
     pub(crate) fn unsafe_entries(self, stream: &Stream) -> Vec<StreamId> {
         if self.trailers.is_some() { Vec::new() } else { disputed_entries(stream).collect() }
@@ -75,6 +93,9 @@ impl FollowerFeatures {
         let (reduced, omission) = match value {
             Value::Hash(hash) if !self.field_expiry && hash.next_expiry().is_some() => {
                 (without_field_expiry(hash), Omission::FieldExpiry)
+            }
+            Value::Set(set) if !self.member_expiry && set.has_expiries() => {
+                (Value::Set(set.iter().collect()), Omission::MemberExpiry)
             }
             Value::Stream(stream) if stream.groups().any(|group| stream.nacked_count(group.number) > 0) => {
                 (plain_stream(stream), Omission::NackedEntries)

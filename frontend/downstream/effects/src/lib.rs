@@ -59,7 +59,7 @@ pub fn push_whole(
         Value::String(bytes) => string::whole(to, bytes.len(), |range| bytes.slice(range)),
         Value::Rope(rope) => string::whole(to, rope.len(), |range| rope.read(range)),
         Value::Hash(hash) => members::put_fields(to.unlink(), hash.iter(BEFORE_ALL)),
-        Value::Set(set) => to.unlink().each("SADD", set.iter()),
+        Value::Set(set) => members::put_members(to.unlink(), set.with_expiries()),
         Value::SortedSet(set) => members::put_scores(to.unlink(), set.iter()),
         Value::List(list) => to.unlink().each("RPUSH", list.iter()),
         Value::Json(document) => to.unlink().command("JSON.SET", &[b"$", document.to_text().as_bytes()]),
@@ -74,10 +74,18 @@ pub fn push_whole(
         },
         other => restore(to, other),
     }
+    // SET and RESTORE leave a blessing as it is.
+    if abilities.member_expiry {
+        push_blessing(out, key, entry.is_blessed);
+    }
     if entry.expires_at.is_some() {
         push_expiry(out, key, entry.expires_at);
     }
-    omission
+    omission.or(abilities.missing_blessing(entry))
+}
+
+fn push_blessing(out: &mut Vec<u8>, key: &[u8], is_blessed: bool) {
+    Target::new(out, key).command(if is_blessed { "BLESS SET" } else { "BLESS CLEAR" }, &[b"NO-EVICT"]);
 }
 
 /// Appends to `out` the command that sets the expiry of `key`, or removes it if `expires_at` is `None`. The
@@ -109,8 +117,11 @@ pub fn push_edit(
     else {
         return push_whole(out, key, after, abilities);
     };
-    // These types remove before they add, and a key that is empty in between loses its expiry.
+    // These types remove before they add, and a key that is empty in between loses its expiry and its blessing.
     let may_have_emptied = out.len() > start && matches!(after.value, Value::List(_) | Value::SortedSet(_));
+    if may_have_emptied && after.is_blessed && abilities.member_expiry {
+        push_blessing(out, key, true);
+    }
     if before.expires_at != after.expires_at || may_have_emptied && after.expires_at.is_some() {
         push_expiry(out, key, after.expires_at);
     }
@@ -134,7 +145,7 @@ fn edit(
         _ if edits.is_empty() => {}
         (_, Value::String(_) | Value::Rope(_)) => string::edit(to, before.stored_len(), touched)?,
         (_, Value::Hash(new)) => return Ok(members::edit_hash(to, new, touched, abilities)),
-        (_, Value::Set(new)) => members::edit_set(to, new, touched),
+        (Value::Set(old), Value::Set(new)) => return Ok(members::edit_set(to, old, new, touched, abilities)),
         (Value::SortedSet(old), Value::SortedSet(new)) => members::edit_sorted_set(to, old, new, touched),
         (Value::List(old), Value::List(new)) => list::edit(to, old, new, touched)?,
         (Value::Stream(old), Value::Stream(new)) => return stream::edit(to, old, new, touched),
@@ -160,8 +171,10 @@ pub fn push_to_file(
             (value, omission) = (Cow::Owned(without_entries(stream, ids)), Some(Omission::DisputedEntries));
         }
         let trailers = abilities.trailers.unwrap_or_default();
-        let version = rdb::file::push_key_with(out, key, &value, entry.expires_at, trailers);
+        let is_blessed = entry.is_blessed && abilities.member_expiry;
+        let sent = Entry { value: value.into_owned(), expires_at: entry.expires_at, is_blessed };
+        let version = rdb::file::push_key_with(out, key, &sent, trailers);
         debug_assert!(version <= abilities.rdb_version());
-        omission
+        omission.or(abilities.missing_blessing(entry))
     })
 }

@@ -2,6 +2,7 @@
 //! edit has touched is sent once, in its final state.
 
 use bytes::Bytes;
+use tercet_common::UnixMillis;
 use tercet_common::value::{Field, Hash, Score, Set, SortedSet, Touched};
 
 use crate::target::{Target, word};
@@ -44,11 +45,39 @@ pub(crate) fn put_fields(to: &mut Target<'_>, fields: impl Iterator<Item = (Byte
     }
 }
 
-pub(crate) fn edit_set(to: &mut Target<'_>, after: &Set, touched: &Touched<'_>) {
-    let (put, removed) =
-        look_up(touched, |names| after.prefetch(names), |name| after.contains(name).then_some(()));
-    to.each("SADD", put.into_iter().map(|(name, ())| name));
+pub(crate) fn edit_set(
+    to: &mut Target<'_>,
+    before: &Set,
+    after: &Set,
+    touched: &Touched<'_>,
+    abilities: FollowerFeatures,
+) -> Option<Omission> {
+    let (put, removed) = look_up(touched, |names| after.prefetch(names), |name| after.expiry(name));
+    let omits = !abilities.member_expiry && put.iter().any(|(_, expires_at)| expires_at.is_some());
+    put_members(to, put.iter().map(|(name, at)| (name.clone(), at.filter(|_| abilities.member_expiry))));
+    if abilities.member_expiry && before.has_expiries() {
+        // Unlike HSET, SADD leaves an expiry as it is.
+        for (name, _) in
+            put.iter().filter(|(name, at)| at.is_none() && before.expiry(name).flatten().is_some())
+        {
+            to.command("SPERSIST", &[b"MEMBERS", b"1", name]);
+        }
+    }
     to.each("SREM", removed);
+    omits.then_some(Omission::MemberExpiry)
+}
+
+/// Writes the commands that add these members to a set, and give them their expiries.
+pub(crate) fn put_members(to: &mut Target<'_>, members: impl Iterator<Item = (Bytes, Option<UnixMillis>)>) {
+    let mut expiring = Vec::new();
+    let names = members.map(|(name, expires_at)| {
+        expiring.extend(expires_at.map(|at| (name.clone(), at)));
+        name
+    });
+    to.each("SADD", names);
+    for (name, at) in expiring {
+        to.command("SPEXPIREAT", &[&word(at.0.clamp(1, FIELD_EXPIRY_MAX)), b"MEMBERS", b"1", &name]);
+    }
 }
 
 pub(crate) fn edit_sorted_set(

@@ -28,16 +28,23 @@ pub(crate) struct Rules {
 struct Draft {
     contents: BTreeMap<usize, Content>,
     events: Vec<(usize, Event)>,
-    /// Whether a hash with an expiring field was written.
-    has_field_expiry: bool,
+    written: Written,
     added_bytes: u64,
+}
+
+/// The features that the written values have.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Written {
+    /// Whether a hash field or a set member expires.
+    pub(crate) field_expiry: bool,
+    pub(crate) member_expiry: bool,
+    pub(crate) blessing: bool,
 }
 
 /// What the steps of a frame come to.
 pub(crate) struct Outcome {
     pub(crate) changes: Vec<(Key, Change)>,
-    /// Whether the changes have a hash field that expires.
-    pub(crate) has_field_expiry: bool,
+    pub(crate) written: Written,
     /// The size of the steps that need room on the disks: those that put a value, and the edits that do not shorten
     /// theirs.
     pub(crate) added_bytes: u64,
@@ -95,11 +102,7 @@ pub(crate) async fn run(
         .contents
         .into_iter()
         .map(|(at, content)| (transaction.keys()[at].clone(), Change::Write(content)));
-    Ok(Outcome {
-        changes: changes.collect(),
-        has_field_expiry: draft.has_field_expiry,
-        added_bytes: draft.added_bytes,
-    })
+    Ok(Outcome { changes: changes.collect(), written: draft.written, added_bytes: draft.added_bytes })
 }
 
 /// A step for one key, with the key's index in the transaction and the stored version that the transaction has
@@ -119,11 +122,11 @@ impl Draft {
         Placed { at, stored, row_bytes, may_be_absent, step }: Placed,
     ) -> Result<Self, Damaged> {
         let earlier = self.contents.remove(&at);
-        let (value, expires_at, is_edit) = match step {
+        let (entry, is_edit) = match step {
             KeyStep::Delete => return Ok(self.with(at, Content::Tombstone, Event::DEL)),
-            KeyStep::Put { data_type, data, expires_at } => {
+            KeyStep::Put { data_type, data, expires_at, is_blessed } => {
                 self.added_bytes += (row_bytes + data.len()) as u64;
-                (Value::decode(data_type, &data)?, expires_at, false)
+                (Entry { value: Value::decode(data_type, &data)?, expires_at, is_blessed }, false)
             }
             KeyStep::Edit { edits, expires_at } => {
                 let before = match earlier.or_else(|| stored.map(|row| row.content.clone())) {
@@ -139,7 +142,7 @@ impl Draft {
                     let event = if expires_at.is_some() { Event::EXPIRE } else { Event::PERSIST };
                     return Ok(self.with(at, before.expiring(expires_at), event));
                 }
-                let value = entry_of(&before)?.ok_or(Damaged)?.value;
+                let Entry { value, is_blessed, .. } = entry_of(&before)?.ok_or(Damaged)?;
                 // The edits change nodes in place only if no other version shares them.
                 drop(before);
                 let len = value.stored_len();
@@ -147,12 +150,14 @@ impl Draft {
                 if value.stored_len() >= len {
                     self.added_bytes += (row_bytes + edits.len()) as u64;
                 }
-                (value, expires_at, true)
+                (Entry { value, expires_at, is_blessed }, true)
             }
         };
-        self.has_field_expiry |= matches!(&value, Value::Hash(hash) if hash.next_expiry().is_some());
-        let event = event_of(value.data_type(), is_edit);
-        Ok(self.with(at, content_of(Entry { value, expires_at }), event))
+        self.written.field_expiry |= entry.value.next_expiry().is_some();
+        self.written.member_expiry |= entry.value.has_expiring_members();
+        self.written.blessing |= entry.is_blessed;
+        let event = event_of(entry.value.data_type(), is_edit);
+        Ok(self.with(at, content_of(entry), event))
     }
 
     fn with(mut self, at: usize, content: Content, event: Event) -> Self {

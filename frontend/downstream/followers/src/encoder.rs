@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use tercet_commands::Entry;
 use tercet_commands::rdb::file;
+use tercet_commands::{Entry, Server};
 use tercet_common::{Database, Key, Row};
 use tercet_coordinator::api::data_of;
 use tercet_coordinator::snapshot::{Page, SnapshotError, media_types};
@@ -135,8 +135,14 @@ fn encode(
             check_loadable(row.content.data_len())?;
         }
         let before = (chunk.bytes.len(), chunk.selected);
-        let pushed = save_if_intact(coordinator, row, |entry| chunk.push(format, row, &entry))
-            .map_err(|_| SnapshotError::Gone("a value was read without its bytes"))?;
+        let pushed = save_if_intact(coordinator, row, |entry| {
+            // A follower removes no expired element by itself, and no command may ever meet this key.
+            if let (Format::Follower(_), Some(next)) = (format, entry.value.next_expiry()) {
+                coordinator.hub().fields_expire(&row.key, next, Some(next));
+            }
+            chunk.push(format, row, &entry)
+        })
+        .map_err(|_| SnapshotError::Gone("a value was read without its bytes"))?;
         if pushed.is_none() {
             chunk.bytes.truncate(before.0);
             (chunk.selected, chunk.lacks_a_key) = (before.1, true);
@@ -157,7 +163,7 @@ impl Chunk {
         match (format, key.database().is_hidden()) {
             (Format::File { .. }, false) => {
                 self.select(key.database());
-                let version = file::push_key(&mut self.bytes, key.as_bytes(), &entry.value, entry.expires_at);
+                let version = file::push_key(&mut self.bytes, key.as_bytes(), entry);
                 self.version = self.version.max(version);
             }
             (Format::File { is_saved: true }, true) => {

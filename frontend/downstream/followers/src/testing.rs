@@ -47,10 +47,10 @@ impl Replica {
                 Item::Select(database) => replica.selected = database,
                 Item::Expiry(at) => expires_at = Some(at),
                 Item::Key(name, value) => {
-                    replica
-                        .store()
-                        .entries
-                        .insert(key(&name), Entry { value, expires_at: expires_at.take() });
+                    replica.store().entries.insert(
+                        key(&name),
+                        Entry { value, expires_at: expires_at.take(), is_blessed: false },
+                    );
                 }
                 Item::End => return Ok(Some(replica)),
                 _ => {}

@@ -217,7 +217,11 @@ async fn damaged_steps_are_refused_or_applied_but_never_panic() {
         store.run(&words(line));
         let value = &store.entries.values().next().unwrap().value;
         let (data_type, data, edits) = (value.data_type(), value.encode(), value.edits_part(0, usize::MAX).0);
-        wire::push_key(&mut intact, &key(0, line), wire::KeyStep::Put { data_type, data, expires_at: None });
+        wire::push_key(
+            &mut intact,
+            &key(0, line),
+            wire::KeyStep::Put { data_type, data, expires_at: None, is_blessed: false },
+        );
         wire::push_key(&mut intact, &key(0, line), wire::KeyStep::Edit { edits, expires_at: None });
     }
     for _ in 0..1_000 {

@@ -25,7 +25,7 @@ pub(crate) enum Received {
 #[derive(Clone)]
 pub(crate) enum KeyStep {
     Delete,
-    Put { data_type: DataType, data: Bytes, expires_at: Option<UnixMillis> },
+    Put { data_type: DataType, data: Bytes, expires_at: Option<UnixMillis>, is_blessed: bool },
     Edit { edits: Bytes, expires_at: Option<UnixMillis> },
 }
 
@@ -38,8 +38,8 @@ fn push(out: &mut Vec<u8>, database: Database, action: Action, rest: FollowerSte
 pub(crate) fn push_key(out: &mut Vec<u8>, key: &Key, step: KeyStep) {
     let (action, data_type, expires_at) = match step {
         KeyStep::Delete => (Action::Delete(true), 0, None),
-        KeyStep::Put { data_type, data, expires_at } => {
-            (Action::Value(data), data_type.code().into(), expires_at)
+        KeyStep::Put { data_type, data, expires_at, is_blessed } => {
+            (Action::Value(data), data_type.kind(is_blessed).into(), expires_at)
         }
         KeyStep::Edit { edits, expires_at } => (Action::Edits(edits), 0, expires_at),
     };
@@ -57,13 +57,13 @@ pub(crate) fn push_key(out: &mut Vec<u8>, key: &Key, step: KeyStep) {
 pub(crate) fn push_part(
     out: &mut Vec<u8>,
     key: &Key,
-    &Entry { ref value, expires_at }: &Entry,
+    &Entry { ref value, expires_at, is_blessed }: &Entry,
     from: usize,
 ) -> Option<usize> {
     let data_type = value.data_type();
     let (step, next) = if from == 0 {
         let (data, next) = value.encode_part(0, CHUNK_BYTES);
-        (KeyStep::Put { data_type, data, expires_at }, next)
+        (KeyStep::Put { data_type, data, expires_at, is_blessed }, next)
     } else {
         let (edits, next) = value.edits_part(from, CHUNK_BYTES);
         (KeyStep::Edit { edits, expires_at }, next)
@@ -76,8 +76,8 @@ pub(crate) fn push_part(
 pub(crate) fn push_step(out: &mut Vec<u8>, step: &ChangeStep) {
     match step {
         ChangeStep::Put { key, content } => match content.clone().packed() {
-            Content::Value { data_type, data, expires_at } => {
-                push_key(out, key, KeyStep::Put { data_type, data, expires_at })
+            Content::Value { data_type, data, expires_at, is_blessed } => {
+                push_key(out, key, KeyStep::Put { data_type, data, expires_at, is_blessed })
             }
             Content::Tombstone => push_key(out, key, KeyStep::Delete),
             Content::Large { .. } | Content::Open { .. } => unreachable!("the sequencer waits for the bytes"),
@@ -136,9 +136,8 @@ pub(crate) fn decode(mut bytes: &[u8], databases: u16) -> Result<Vec<Received>, 
         steps.push(match action.ok_or(Undecodable::Damaged)? {
             Action::Delete(_) => Received::Key(key()?, KeyStep::Delete),
             Action::Value(data) => {
-                let data_type =
-                    data_type.try_into().ok().and_then(DataType::from_code).ok_or(Undecodable::Damaged)?;
-                Received::Key(key()?, KeyStep::Put { data_type, data, expires_at })
+                let (data_type, is_blessed) = DataType::from_kind(data_type).ok_or(Undecodable::Damaged)?;
+                Received::Key(key()?, KeyStep::Put { data_type, data, expires_at, is_blessed })
             }
             Action::Edits(edits) => Received::Key(key()?, KeyStep::Edit { edits, expires_at }),
             Action::FlushAll(true) => Received::Flush(Databases::CLIENTS),

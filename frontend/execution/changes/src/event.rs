@@ -97,10 +97,15 @@ impl ChangeStep {
 fn is_same_value(before: &Content, after: &Content) -> bool {
     match (before, after) {
         (Content::Value { .. }, Content::Value { .. }) => {
-            before.data_type() == after.data_type() && std::ptr::eq(before.inline_data(), after.inline_data())
+            before.kind() == after.kind() && std::ptr::eq(before.inline_data(), after.inline_data())
         }
-        (Content::Large { .. }, Content::Large { .. }) => before.body() == after.body(),
-        _ => before.open().zip(after.open()).is_some_and(|(before, after)| Arc::ptr_eq(before, after)),
+        (Content::Large { .. }, Content::Large { .. }) => {
+            before.kind() == after.kind() && before.body() == after.body()
+        }
+        _ => {
+            before.kind() == after.kind()
+                && before.open().zip(after.open()).is_some_and(|(before, after)| Arc::ptr_eq(before, after))
+        }
     }
 }
 

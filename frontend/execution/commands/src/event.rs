@@ -16,6 +16,7 @@ impl Event {
     pub const EXPIRE: Self = Self::generic("expire");
     pub const EXPIRED: Self = Self::of(b'x', "expired");
     pub const FIELDS_EXPIRED: Self = Self::hash("hexpired");
+    pub const MEMBERS_EXPIRED: Self = Self::set("sexpired");
     pub const MISS: Self = Self::of(b'm', "keymiss");
     pub const NEW: Self = Self::of(b'n', "new");
     pub const PERSIST: Self = Self::generic("persist");

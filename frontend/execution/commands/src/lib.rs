@@ -26,6 +26,7 @@ pub mod decimal;
 pub mod double;
 mod draw;
 mod event;
+mod expiring;
 pub mod generic;
 pub mod geo;
 pub mod glob;
@@ -58,6 +59,7 @@ pub use self::args::{
 };
 pub use self::call::{Access, Call, KeyUse, Lookup, Part};
 pub use self::event::{Event, EventClasses};
+pub use self::expiring::remove_expired_elements;
 pub use self::generic::encoding::EncodingLimits;
 pub use self::reply::{CommandError, Reply};
 pub use self::server::{Message, Notice, Server, Usage};

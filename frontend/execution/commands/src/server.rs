@@ -26,8 +26,13 @@ pub trait Server {
     /// Records that a command has looked the key up.
     fn touch(&self, _key: &Key, _lookup: Lookup, _now: UnixMillis) {}
 
-    /// Reports when the next field expires in a hash that a command has used, and when the last
-    /// one does if all of them expire.
+    /// Whether a frontend or a worker of release 0.8.0 runs in the cluster.
+    fn has_earlier_release(&self) -> bool {
+        false
+    }
+
+    /// Reports when the next element expires in a hash or a set that a command has used, and the time by which
+    /// expired ones have to be removed even if nobody waits for that.
     fn fields_expire(&self, _key: &Key, _next: UnixMillis, _last: Option<UnixMillis>) {}
 
     fn usage(&self, _key: &Key, _now: UnixMillis) -> Usage {

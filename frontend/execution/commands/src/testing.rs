@@ -94,7 +94,9 @@ impl Store {
                 self.entries.get(key).filter(live).cloned()
             };
             let slot = |used: &super::KeyUse| {
-                let shown = if used.access == Access::Overwrite { None } else { live(&used.key) };
+                // The runner reads a key before it is overwritten only if it is blessed.
+                let shown =
+                    live(&used.key).filter(|entry| used.access != Access::Overwrite || entry.is_blessed);
                 Slot::whole(used.key.clone(), shown)
             };
             let mut slots: Vec<Slot> = call.keys.iter().map(slot).collect();
@@ -119,10 +121,11 @@ impl Store {
                         self.entries.insert(used.key.clone(), entry);
                     }
                     // Values are stored in encoded form.
-                    Change::Write(Entry { value, expires_at }) => {
-                        let value = tercet_common::Value::decode(value.data_type(), &value.encode());
+                    Change::Write(entry) => {
+                        let value =
+                            tercet_common::Value::decode(entry.value.data_type(), &entry.value.encode());
                         let value = value.expect("a value reads what it wrote");
-                        self.entries.insert(used.key.clone(), Entry { value, expires_at });
+                        self.entries.insert(used.key.clone(), Entry { value, ..entry });
                     }
                 }
             }

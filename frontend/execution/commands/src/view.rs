@@ -1,8 +1,10 @@
 //! A running command's view: its keys, the time, random numbers.
 
+mod blessing;
 mod bloom;
 mod json;
 mod notices;
+mod sets;
 mod strings;
 
 use bytes::Bytes;
@@ -18,6 +20,8 @@ use super::{CommandError, EventClasses, Notice, Server};
 pub struct Entry {
     pub value: Value,
     pub expires_at: Option<UnixMillis>,
+    /// Whether BLESS protects the key from eviction.
+    pub is_blessed: bool,
 }
 
 impl Entry {
@@ -27,7 +31,12 @@ impl Entry {
     }
 
     pub fn string(bytes: impl Into<Bytes>, expires_at: Option<UnixMillis>) -> Self {
-        Self { value: Value::String(bytes.into()), expires_at }
+        Self::new(Value::String(bytes.into()), expires_at)
+    }
+
+    /// Creates an entry that is not blessed.
+    pub fn new(value: Value, expires_at: Option<UnixMillis>) -> Self {
+        Self { value, expires_at, is_blessed: false }
     }
 }
 
@@ -38,6 +47,7 @@ pub struct Outline {
     /// The length of a string in bytes, or the approximate size of a collection's elements.
     pub len: usize,
     pub expires_at: Option<UnixMillis>,
+    pub is_blessed: bool,
 }
 
 /// The net effect of a command on one key, which the caller has to store: keep, write or delete it.
@@ -205,7 +215,12 @@ impl<'a> View<'a> {
         let slot = self.slot(at);
         let whole = |entry: &Entry| {
             let len = entry.value.stored_len();
-            Outline { data_type: entry.value.data_type(), len, expires_at: entry.expires_at }
+            Outline {
+                data_type: entry.value.data_type(),
+                len,
+                expires_at: entry.expires_at,
+                is_blessed: entry.is_blessed,
+            }
         };
         slot.part.as_ref().map(|(outline, _)| *outline).or_else(|| self.entry(at).map(whole))
     }
@@ -261,8 +276,13 @@ impl<'a> View<'a> {
         if missing.is_empty() { Ok(()) } else { Err(CommandError::Undeclared(missing)) }
     }
 
-    /// Replaces the value and the expiry of key number `at`.
+    /// Replaces the value and the expiry of key number `at`. As in Redis, a blessed key stays so.
     pub fn set(&mut self, at: usize, entry: Entry) {
+        self.replace(at, Entry { is_blessed: entry.is_blessed || self.is_blessed(at), ..entry });
+    }
+
+    /// Puts another key's entry in the place of key number `at`, of which nothing remains.
+    pub(crate) fn replace(&mut self, at: usize, entry: Entry) {
         self.server.set_raw(self.key(at), false);
         let slot = self.slot_mut(at);
         (slot.entry, slot.part, slot.is_written) = (Some(entry), None, true);
@@ -271,7 +291,7 @@ impl<'a> View<'a> {
     /// Replaces the value and leaves the expiry alone.
     pub fn set_value(&mut self, at: usize, value: Value) {
         let expires_at = self.outline(at).and_then(|outline| outline.expires_at);
-        self.set(at, Entry { value, expires_at });
+        self.set(at, Entry { value, expires_at, is_blessed: false });
     }
 
     /// Gives an existing key another expiry; one that is not in the future deletes it.
@@ -317,12 +337,12 @@ macro_rules! collections {
             /// empty.
             pub fn $get_mut(&mut self, at: usize) -> Result<&mut $kind, CommandError> {
                 let now = self.now;
-                let empty = || Entry { value: Value::$kind(Default::default()), expires_at: None };
+                let empty = || Entry { value: Value::$kind(Default::default()), expires_at: None, is_blessed: false };
                 let slot = self.slot_mut(at);
                 let entry = slot.entry.get_or_insert_with(empty);
-                // A value that is gone passes neither its type nor its expiry on to the new one.
+                // A value that is gone passes neither its type, its expiry nor its blessing on to the new one.
                 if entry.value.is_gone(now) {
-                    entry.expires_at = None;
+                    (entry.expires_at, entry.is_blessed) = (None, false);
                     if !matches!(entry.value, Value::$kind(_)) {
                         (entry.value, slot.edits_before) = (empty().value, 0);
                     }
@@ -339,7 +359,7 @@ macro_rules! collections {
 collections! {
     hash hash_mut Hash
     list list_mut List
-    set_of set_of_mut Set
+    stored_set stored_set_mut Set
     sorted_set sorted_set_mut SortedSet
     stream stream_mut Stream
 }
@@ -367,7 +387,7 @@ mod tests {
 
     #[test]
     fn ranges_are_counted_as_by_getrange() {
-        let outline = Outline { data_type: DataType::String, len: 5, expires_at: None };
+        let outline = Outline { data_type: DataType::String, len: 5, expires_at: None, is_blessed: false };
         for (start, end, range) in [
             (0, -1, 0..5),
             (0, 0, 0..1),
@@ -418,7 +438,7 @@ mod tests {
         set.insert("m".into());
         let slot = Slot::whole(
             Key::new(Database::ZERO, "k").unwrap(),
-            Some(Entry { value: Value::Set(set), expires_at: None }),
+            Some(Entry { value: Value::Set(set), expires_at: None, is_blessed: false }),
         );
         assert_eq!(slot.into_change(UnixMillis(1)), Change::Keep);
     }
@@ -430,7 +450,7 @@ mod tests {
         let mut hash = Hash::default();
         hash.insert("f".into(), field(Some(UnixMillis(9))), UnixMillis(1));
 
-        let entry = Entry { value: Value::Hash(hash), expires_at: Some(UnixMillis(99)) };
+        let entry = Entry { value: Value::Hash(hash), expires_at: Some(UnixMillis(99)), is_blessed: false };
         let run = |now, f: fn(&mut View<'_>)| {
             let mut slots = [Slot::whole(Key::new(Database::ZERO, "k").unwrap(), Some(entry.clone()))];
             f(&mut View::new(&mut slots, UnixMillis(now), &mut Random::new(1), Limits::default()));
@@ -442,6 +462,9 @@ mod tests {
         assert_eq!(run(10, |view| view.set_expiry(0, None)), Change::Keep);
         let added = run(10, |view| drop(view.set_of_mut(0).map(|set| set.insert("m".into()))));
         let set = Set::from_iter([Bytes::from("m")]);
-        assert_eq!(added, Change::Write(Entry { value: Value::Set(set), expires_at: None }));
+        assert_eq!(
+            added,
+            Change::Write(Entry { value: Value::Set(set), expires_at: None, is_blessed: false })
+        );
     }
 }

@@ -1,5 +1,7 @@
 //! Writes of one key that take no lock. They are decided inside the engine, and call the commit hook from there.
 
+use std::sync::Arc;
+
 use tercet_changes::is_followed;
 use tercet_common::{Key, Row, UnixMillis};
 use tercet_hub::Announcement;
@@ -7,6 +9,7 @@ use tercet_hub::Announcement;
 use super::api::{Change, Coordinator, Op, OpError, Update, WriteOp, Written};
 use super::commit_hook::{CommitHook, Effect};
 use super::databases::locks::Shares;
+use super::databases::renumbered::Renumbered;
 use super::responder::{Answer, Responder};
 use super::waiters::Waiters;
 
@@ -14,7 +17,7 @@ use super::waiters::Waiters;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ValueDetail {
     /// The write does not see the old version, which saves a read. The outline is shown anyway if a keyspace event
-    /// or a search index depends on it.
+    /// or a search index depends on it, or if the key may be blessed.
     Blind,
     /// The write sees the old version, but a large value may come without its bytes.
     Outline,
@@ -24,7 +27,7 @@ pub enum ValueDetail {
 impl Coordinator {
     /// Writes one key as `decide` chooses, like [`Self::write`], but `decide` also chooses the notices (events and
     /// messages). It may run several times. The notices of its last run are sent when the write is acknowledged,
-    /// whether or not anybody waits for the answer. Ballots may be provisional.
+    /// whether or not anybody waits for the answer. Ballots may be provisional. A blessed key stays so.
     pub fn write_announced<T, F>(
         &self,
         key: Key,
@@ -64,6 +67,8 @@ impl Coordinator {
             reads,
             needs_ballots,
             is_read_only: false,
+            must_read: false,
+            engine: self.engine.clone(),
             hook,
             waiters: self.waiters().clone(),
             out: Err(OpError::Uncertain),
@@ -93,6 +98,9 @@ struct Announced<F, T> {
     reads: ValueDetail,
     needs_ballots: bool,
     is_read_only: bool,
+    /// Whether the write has begun blind, and has to begin again with a read because its key has been blessed since.
+    must_read: bool,
+    engine: Arc<Renumbered>,
     hook: CommitHook,
     waiters: Waiters,
     /// The output of the last run of `decide`.
@@ -103,13 +111,24 @@ struct Announced<F, T> {
 
 impl<F, T> Update for Announced<F, T>
 where
-    F: FnMut(Option<&Row>, UnixMillis, &mut Announcement) -> (Change, T) + Send,
-    T: Send,
+    F: FnMut(Option<&Row>, UnixMillis, &mut Announcement) -> (Change, T) + Send + 'static,
+    T: Send + 'static,
 {
     fn apply(&mut self, current: Option<&Row>, now: UnixMillis) -> Change {
         self.hook.begin_attempt();
+        self.must_read =
+            self.reads == ValueDetail::Blind && self.hook.announcement.hub().blessings().has_noted(&self.key);
+        if self.must_read {
+            return Change::Keep;
+        }
         let shown = current.filter(|_| self.is_shown_version);
         let (change, out) = (self.decide)(shown, now, &mut self.hook.announcement);
+        let change = match change {
+            Change::Write(content) if current.is_some_and(|row| row.content.is_blessed()) => {
+                Change::Write(content.blessed(true))
+            }
+            change => change,
+        };
         if let Change::Write(content) = &change {
             if self.is_read_only {
                 self.out = Err(OpError::ReadOnly);
@@ -139,7 +158,12 @@ where
         self.needs_ballots
     }
 
-    fn finish(self: Box<Self>, outcome: Result<Written, OpError>) {
+    fn finish(mut self: Box<Self>, outcome: Result<Written, OpError>) {
+        if self.must_read && outcome.is_ok() {
+            self.reads = ValueDetail::Outline;
+            let (engine, key) = (self.engine.clone(), self.key.clone());
+            return engine.submit(Op::Write(WriteOp { key, blind: false, update: self }));
+        }
         let Self { hook, out, responder, .. } = *self;
         let answer = outcome.and_then(|written| Ok((written, out?)));
         hook.end(&answer.as_ref().map(|_| ()).map_err(|error| error.clone().into()));

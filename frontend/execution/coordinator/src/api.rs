@@ -505,7 +505,8 @@ pub async fn loaded_if_intact(row: Arc<Row>, headroom: &Headroom) -> Result<Arc<
             // It must not pass for an empty string.
             let data_type = if data_type == DataType::String { DataType::PagedString } else { data_type };
             let content =
-                Content::Value { data_type, data: Bytes::new(), expires_at: row.content.expires_at() };
+                Content::Value { data_type, data: Bytes::new(), expires_at: None, is_blessed: false }
+                    .in_place_of(&row.content);
             Ok(Arc::new(Row { content, ..Row::clone(&row) }))
         }
         (result, _) => result,

@@ -1,7 +1,7 @@
 //! The one place that tells the observers of a write: `docs/protocol/transactions.md#observers-of-writes`.
 //!
 //! ```text
-//! executed   WATCH, the size limit, open snapshots, the change queue
+//! executed   WATCH, the size limit, blessings, open snapshots, the change queue
 //! end        open snapshots, the change queue, client-side caches, subscribers
 //! ```
 
@@ -81,6 +81,9 @@ impl CommitHook {
             announcement.changed.push(key.clone());
             if let Some(after) = after.filter(|_| !is_of_cache) {
                 announcement.resizes(key, before, after);
+                if after.is_blessed() {
+                    announcement.hub().blessings().note(key);
+                }
             }
         }
         if is_of_cache {

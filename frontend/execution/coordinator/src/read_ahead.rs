@@ -196,7 +196,7 @@ mod tests {
         let key = |name: &&str| {
             let key = Key::new(Database::ZERO, (*name).to_owned()).unwrap();
             let place = (PartitionId::MIN, key.hash());
-            ListedKey { place, key, data_type: DataType::String, expires_at: None }
+            ListedKey { place, key, data_type: DataType::String, expires_at: None, is_blessed: false }
         };
         let page = KeyPage { keys: names.iter().map(key).collect(), next: None };
         Ahead::new(page, KeyFilter::default(), since)

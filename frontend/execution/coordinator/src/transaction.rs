@@ -161,6 +161,8 @@ pub struct Transaction {
     rows: Vec<Option<Arc<Row>>>,
     /// Whether the keys were read. If not, they are shown as absent, whatever they hold.
     is_read: bool,
+    /// Whether the keys were locked by [`Coordinator::lock_unread`].
+    is_unreadable: bool,
     /// Whether the transaction is Tercet's own work, and not a client's. See [`Intent::Upkeep`].
     is_upkeep: bool,
     requested: Option<BoxFuture<'static, Result<Versions, CommitError>>>,
@@ -197,6 +199,12 @@ impl Transaction {
     /// The live versions of [`Self::keys`].
     pub fn rows(&self) -> &[Option<Arc<Row>>] {
         &self.rows
+    }
+
+    /// Whether a key was locked without being read, although it may have been blessed since. A write would then drop
+    /// the blessing, so the transaction has to begin again with a read.
+    pub fn may_hide_blessing(&self, key: &Key) -> bool {
+        !self.is_read && !self.is_unreadable && self.hub().blessings().has_noted(key)
     }
 
     /// The place of a key among [`Self::keys`].
@@ -584,6 +592,7 @@ impl Coordinator {
                 keys,
                 rows,
                 is_read: need != Need::Nothing,
+                is_unreadable: need_of_indexes == Need::Nothing,
                 is_upkeep,
                 requested: None,
                 locks,

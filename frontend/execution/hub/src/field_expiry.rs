@@ -1,4 +1,5 @@
-//! A schedule of the hashes whose expired fields have to be removed, ordered by time.
+//! A schedule of the hashes whose expired fields have to be removed, ordered by time. Sets whose members expire are
+//! treated in the same way.
 //!
 //! Workers do not look into values, so the sweeper cannot find these keys. Every command that meets such a
 //! hash reports it here, for `tercet_runner::reaper`. A hash is due when its last field expires, or with each

@@ -10,6 +10,7 @@
 
 mod announcement;
 pub mod backpressure;
+pub mod blessings;
 pub mod caches;
 pub mod disks;
 pub mod field_expiry;
@@ -19,7 +20,7 @@ mod raw;
 mod tentative;
 pub mod watches;
 
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use bytes::Bytes;
@@ -31,6 +32,7 @@ use tercet_monitoring::symptom::BackgroundWork;
 use tercet_scheduler::Scheduler;
 
 pub use self::announcement::{Announcement, Unblocked};
+use self::blessings::Blessings;
 use self::disks::{DiskState, Disks};
 use self::field_expiry::FieldExpirySchedule;
 use self::ledger::Ledger;
@@ -72,6 +74,8 @@ struct Shared {
     disks: Disks,
     raw_strings: RawStrings,
     field_expiry_schedule: FieldExpirySchedule,
+    blessings: Blessings,
+    has_earlier_release: AtomicBool,
     watches: Watches,
     inbox_limits: Arc<InboxLimits>,
     event_classes: AtomicU16,
@@ -208,6 +212,15 @@ impl Hub {
         &self.shared.field_expiry_schedule
     }
 
+    pub fn blessings(&self) -> &Blessings {
+        &self.shared.blessings
+    }
+
+    /// Sets the answer of [`Server::has_earlier_release`].
+    pub fn set_earlier_release(&self, is_present: bool) {
+        self.shared.has_earlier_release.store(is_present, Ordering::Relaxed);
+    }
+
     pub fn inbox_limits(&self) -> &Arc<InboxLimits> {
         &self.shared.inbox_limits
     }
@@ -227,9 +240,11 @@ impl Hub {
     }
 
     /// Whether a write that replaces this key has to read it first, because a keyspace event or a search index
-    /// depends on the old version.
+    /// depends on the old version, or because it may be blessed.
     pub fn needs_old_version_of(&self, key: &Key) -> bool {
-        self.needs_old_version() || self.changes().is_any_indexed(std::slice::from_ref(key))
+        self.needs_old_version()
+            || self.blessings().may_have(key)
+            || self.changes().is_any_indexed(std::slice::from_ref(key))
     }
 
     /// Whether the caller may cache what it reads.
@@ -322,10 +337,15 @@ impl Server for Hub {
         }
     }
 
+    fn has_earlier_release(&self) -> bool {
+        self.shared.has_earlier_release.load(Ordering::Relaxed)
+    }
+
     fn fields_expire(&self, key: &Key, next: UnixMillis, last: Option<UnixMillis>) {
         let is_awaited = self.tracking().is_active()
             || self.changes().has_followers()
-            || self.event_classes().selects(Event::FIELDS_EXPIRED);
+            || self.event_classes().selects(Event::FIELDS_EXPIRED)
+            || self.event_classes().selects(Event::MEMBERS_EXPIRED);
         let due = if is_awaited { Some(next) } else { last };
         let is_durable = !self.is_cache(key.database());
         if due.is_some() && is_durable {
@@ -334,7 +354,7 @@ impl Server for Hub {
         // The keys of a cache must not take all room from durable ones.
         let bytes_max = self.memory().table_bytes / if is_durable { 1 } else { 2 };
         if due.is_some_and(|due| !self.field_expiry_schedule().note(key, due, bytes_max)) {
-            // The expiry will go unnoticed, so nobody may cache the hash.
+            // The expiry will go unnoticed, so nobody may cache the key.
             self.tracking().invalidate(std::slice::from_ref(key), None);
         }
     }

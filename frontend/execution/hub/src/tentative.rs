@@ -77,6 +77,10 @@ impl Server for TentativeHub {
         self.hub.encoding_limits()
     }
 
+    fn has_earlier_release(&self) -> bool {
+        self.hub.has_earlier_release()
+    }
+
     fn touch(&self, key: &Key, lookup: Lookup, _: UnixMillis) {
         if self.hub.is_access(lookup) {
             self.change(key, |trace| trace.accesses = trace.accesses.saturating_add(1));

@@ -96,8 +96,10 @@ impl Keys {
     }
 
     pub(super) fn need(&self, coordinator: &Coordinator) -> Need {
+        let hub = coordinator.hub();
+        let may_be_blessed = || self.names.iter().any(|key| hub.blessings().may_have(key));
         match (self.is_blind, self.whole) {
-            (true, _) if !coordinator.hub().needs_old_version() => Need::Nothing,
+            (true, _) if !hub.needs_old_version() && !may_be_blessed() => Need::Nothing,
             (false, true) => Need::Whole,
             _ => Need::Outline,
         }
@@ -107,6 +109,14 @@ impl Keys {
     /// writes, such as a search index, needs their old versions.
     pub(super) fn are_unread(&self, coordinator: &Coordinator) -> bool {
         self.is_blind && !self.names.iter().any(coordinator.old_version_test())
+    }
+
+    /// Whether these keys may be overwritten unread because one of them cannot be read. That ends their blessings, which
+    /// must not happen to a key that is intact.
+    fn may_go_unread(&self, coordinator: &Coordinator) -> bool {
+        let clients = || self.names.iter().filter(|key| !key.database().is_hidden());
+        self.is_blind
+            && (clients().count() <= 1 || !clients().any(|key| coordinator.hub().blessings().may_have(key)))
     }
 
     /// Brings the keys into memory, and holds none of them afterwards. If they [are unread](Self::are_unread), this
@@ -265,8 +275,10 @@ pub(super) async fn execute_after<T: Send + 'static>(
         return this.on_thread(Start::Unlocked).await;
     }
     let transaction = match this.lock().await {
-        // Only an index or an event has asked for the old versions.
-        Err(Failure::Op(OpError::Damaged | OpError::Abstained)) if this.program.keys.is_blind => {
+        // Only an index, an event or a blessing has asked for the old versions.
+        Err(Failure::Op(OpError::Damaged | OpError::Abstained))
+            if this.program.keys.may_go_unread(&this.coordinator) =>
+        {
             Box::pin(this.coordinator.lock_unread(this.program.keys.names.clone())).await?
         }
         locked => locked?,

@@ -259,6 +259,7 @@ impl Draft {
                 ran => break ran?,
             }
         };
+        self.guard_blessings(call, &changes)?;
         for (at, change) in places.iter().copied().zip(&mut changes) {
             let Some(at) = at else { continue };
             let existed = self.cells[at]
@@ -280,6 +281,30 @@ impl Draft {
             }
         }
         Ok(reply)
+    }
+
+    /// Makes sure that a call's changes drop no blessing unseen, and store none that a later frontend would not look
+    /// for. Otherwise the draft cannot be committed, and the program runs again or fails.
+    fn guard_blessings(&mut self, call: &Call, changes: &[Change]) -> Result<(), CommandError> {
+        for (used, change) in call.keys.iter().zip(changes) {
+            let Change::Write(entry) = change else { continue };
+            if self.transaction.may_hide_blessing(&used.key) {
+                self.missing.push(used.key.clone());
+                self.refusal = Some(CommitError::Again);
+            }
+            if entry.is_blessed && !self.hub().blessings().is_marked() {
+                let hub = self.hub().clone();
+                let reason = match self.wait(super::blessings::mark_in_time(&hub)) {
+                    Some(true) => continue,
+                    Some(false) => Interrupt::Unavailable,
+                    None => Interrupt::WouldBlock,
+                };
+                // The call may have edited a collection in place.
+                (self.interrupt, self.is_spoiled) = (Some(reason), true);
+                return Err(CommandError::fatal(format!("ERR {reason}")));
+            }
+        }
+        Ok(())
     }
 
     /// Runs a call once, without recording its changes in the draft. If it succeeds, `changes` has one item
@@ -549,6 +574,12 @@ impl Draft {
 
     pub fn is_changed(&self, key: &Key) -> bool {
         self.transaction.place_of(key).is_some_and(|at| self.cells[at].is_changed)
+    }
+
+    /// Whether calls have changed the key, and have left it blessed.
+    pub fn is_left_blessed(&self, key: &Key) -> bool {
+        let cell = self.transaction.place_of(key).map(|at| &self.cells[at]);
+        matches!(cell, Some(Cell { entry: Some(Some(entry)), is_changed: true, .. }) if entry.is_blessed)
     }
 
     /// Whether the key is locked and the draft holds it as absent, as after a call has deleted it.

@@ -15,6 +15,7 @@
 
 pub mod atomic;
 pub mod batch;
+pub mod blessings;
 pub mod blocking;
 mod cached;
 pub mod draft;

@@ -1,14 +1,14 @@
-//! Removes expired hash fields in the background, and deletes the hashes that are left without fields.
+//! Removes expired hash fields and set members in the background, and deletes the keys that are left without any.
 //!
 //! The schedule of expiries ([`tercet_hub::field_expiry`]) is in memory, so a new frontend rebuilds it by
-//! reading every hash. A hidden key records that field expiry has been used; without that key, the hashes are
-//! not read.
+//! reading every hash and set. A hidden key records that such expiries have been used; without that key, nothing
+//! is read.
 
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use tercet_commands::{Call, KeyUse, Lookup, Reply, hash};
-use tercet_common::{Content, DataType, Database, KeyFilter, PartitionId, UnixMillis};
+use tercet_commands::{Call, KeyUse, Lookup, Reply, remove_expired_elements};
+use tercet_common::{Content, DataType, KeyFilter, PartitionId, UnixMillis};
 use tercet_coordinator::{Accuracy, Coordinator, OpError, RowId};
 use tercet_core::transactions::names;
 use tercet_ring::Partitions;
@@ -50,8 +50,8 @@ pub async fn reap(coordinator: &Coordinator, now: UnixMillis) {
     let ending = coordinator.hub().field_expiry_schedule();
     let due = stream::iter(std::iter::from_fn(|| ending.pop_due(now)));
     let deletions = due.for_each_concurrent(REAPED_AT_ONCE, |key| async move {
-        // If the hash lives on, this call reports its new end, as every call does.
-        let removed = async { super::start(coordinator, hash::remove_expired_fields(key.clone()))?.await };
+        // If the key lives on, this call reports its new end, as every call does.
+        let removed = async { super::start(coordinator, remove_expired_elements(key.clone()))?.await };
         if !matches!(removed.await, Ok(_) | Err(Failure::Op(OpError::OtherShard))) {
             ending.note(&key, UnixMillis(now.0 + RETRY_MILLIS), coordinator.hub().memory().table_bytes);
             coordinator.hub().tracking().invalidate(&[key], None);
@@ -60,7 +60,7 @@ pub async fn reap(coordinator: &Coordinator, now: UnixMillis) {
     deletions.await;
 }
 
-/// Searches all hashes for expiring fields whenever the schedule may be incomplete: at the start, when a shard has
+/// Searches all hashes and sets for expiring elements whenever the schedule may be incomplete: at the start, when a shard has
 /// arrived, after a promotion, and after SWAPDB, which leaves the schedule with the wrong databases.
 async fn keep_searching(coordinator: &Coordinator) {
     let (numbering, mut searched) = (&coordinator.engine().numbering, None);
@@ -80,26 +80,28 @@ async fn search(coordinator: &Coordinator) {
         return;
     }
     for database in retry(|| coordinator.count(Accuracy::ExactKeysAndBytes)).await.into_keys() {
-        let mut from = Some(RowId::start_of(PartitionId::MIN));
-        while let Some(at) = from {
-            from = retry(|| search_page(coordinator, database, at)).await;
+        for data_type in [DataType::Hash, DataType::Set] {
+            let filter = KeyFilter { database, data_type: Some(data_type), ..KeyFilter::default() };
+            let mut from = Some(RowId::start_of(PartitionId::MIN));
+            while let Some(at) = from {
+                from = retry(|| search_page(coordinator, &filter, at)).await;
+            }
         }
     }
 }
 
-/// Reads one page of a database's hashes, which puts those with expiring fields on the schedule. Returns where the
+/// Reads one page of hashes or sets, which puts those with expiring elements on the schedule. Returns where the
 /// next page begins.
 async fn search_page(
     coordinator: &Coordinator,
-    database: Database,
+    filter: &KeyFilter,
     from: RowId,
 ) -> Result<Option<RowId>, OpError> {
     let backlog = Backlog::of(Partitions::ALL.left_from(from.partition));
     let _step = coordinator.hub().scheduler().next_step(Job::FieldSearch, 0, || backlog).await;
-    let filter = KeyFilter { database, data_type: Some(DataType::Hash), ..KeyFilter::default() };
-    let page = coordinator.keys(from, PAGE_KEYS, filter).await?;
+    let page = coordinator.keys(from, PAGE_KEYS, filter.clone()).await?;
     for listed in page.keys {
-        // Any call puts the hashes that it is shown on the schedule.
+        // Any call puts the keys that it is shown on the schedule.
         let look = Call::new([KeyUse::read(listed.key)], |_| Ok(Reply::OK)).with_lookup(Lookup::Silent);
         if let Err(Failure::Op(error)) = super::read::start(coordinator, look).await {
             return Err(error);
@@ -109,17 +111,25 @@ async fn search_page(
 }
 
 async fn retry<T, F: Future<Output = Result<T, OpError>>>(attempt: impl Fn() -> F) -> T {
+    retry_after(SEARCH_DELAY, attempt).await
+}
+
+/// Repeats `attempt` with this pause until it succeeds.
+pub(super) async fn retry_after<T, F: Future<Output = Result<T, OpError>>>(
+    pause: Duration,
+    attempt: impl Fn() -> F,
+) -> T {
     loop {
         match attempt().await {
             Ok(result) => return result,
-            Err(_) => sleep(SEARCH_DELAY).await,
+            Err(_) => sleep(pause).await,
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use tercet_common::Key;
+    use tercet_common::{Database, Key};
     use tercet_coordinator::memory::MemoryEngine;
 
     use super::*;
@@ -148,6 +158,19 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn a_read_that_meets_an_expired_member_has_it_removed() {
+        let engine = MemoryEngine::new();
+        let coordinator = Coordinator::new(engine.clone());
+        engine.set_now(UnixMillis(1));
+        run(&coordinator, "sadd s lasting").await;
+        run(&coordinator, "saddex s pxat 10 members 1 brief").await;
+        engine.set_now(UnixMillis::now());
+        assert_eq!(run(&coordinator, "scard s").await, Reply::Integer(1));
+        reap(&coordinator, UnixMillis::now()).await;
+        assert!(!content(&coordinator, "s").await.unwrap().may_have_expiring_elements());
+    }
+
     #[tokio::test(start_paused = true)]
     async fn the_next_frontend_removes_expired_fields_of_hashes_that_no_client_reads() {
         let engine = MemoryEngine::new();
@@ -158,11 +181,13 @@ mod tests {
         run(&first, &format!("hsetex later pxat {end} fields 1 f v")).await;
         work(first.clone()).await.unwrap_err();
         run(&first, "hsetex over pxat 10 fields 1 f v").await;
+        run(&first, "saddex members pxat 10 members 2 a b").await;
 
         let second = frontend();
         engine.set_now(UnixMillis::now());
         work(second.clone()).await.unwrap_err();
         assert_eq!(content(&second, "over").await, None);
+        assert_eq!(content(&second, "members").await, None);
         assert_eq!(
             second.hub().field_expiry_schedule().pop_due(UnixMillis(end + 1)),
             Key::new(Database::ZERO, "later").ok()

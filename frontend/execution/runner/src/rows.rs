@@ -20,8 +20,9 @@ pub(super) fn slot(used: &KeyUse, row: Option<&Row>, bytes: Option<&Bytes>) -> R
         return Ok(Slot::whole(key, None));
     };
     if used.access == Access::Overwrite {
-        // Only its events depend on whether the key exists.
-        return Ok(Slot::outline(key, outline));
+        // Only its events and its blessing depend on the key as it is.
+        let ending = outline.is_blessed.then(|| ending_entry(row)).flatten();
+        return Ok(if ending.is_some() { Slot::whole(key, ending) } else { Slot::outline(key, outline) });
     }
     // Not even the type and length of a quarantined value are known. The root of an intact paged string would
     // be decoded already.
@@ -35,12 +36,7 @@ pub(super) fn slot(used: &KeyUse, row: Option<&Row>, bytes: Option<&Bytes>) -> R
     if is_here && (used.part == Part::Whole || outline.data_type == DataType::String) {
         return Ok(Slot::whole(key, entry(Some(row))?));
     }
-    // Only its fields tell whether a hash still exists. If they are damaged it does, so DEL works.
-    if is_here
-        && outline.data_type == DataType::Hash
-        && let Ok(Some(entry)) = entry(Some(row))
-        && matches!(&entry.value, Value::Hash(hash) if catch_damage(|| hash.end().map(|_| hash.is_empty(UnixMillis::now()))).is_ok_and(|end| end.is_some()))
-    {
+    if let Some(entry) = ending_entry(row) {
         return Ok(Slot::whole(key, Some(entry)));
     }
     Ok(match (bytes, slice(used, row)) {
@@ -49,7 +45,17 @@ pub(super) fn slot(used: &KeyUse, row: Option<&Row>, bytes: Option<&Bytes>) -> R
     })
 }
 
-/// Whether the row's key has expired by the time `to`, or one of its hash fields may expire between `from`
+/// Returns the entry of a hash or a set whose elements all expire, since only they tell whether the key still exists. If
+/// they are damaged it does, so that DEL works.
+fn ending_entry(row: &Row) -> Option<Entry> {
+    if !row.content.may_have_expiring_elements() {
+        return None;
+    }
+    let entry = entry_of(&row.content).ok()??;
+    catch_damage(|| entry.value.end().map(|_| entry.value.is_gone(UnixMillis::now()))).ok()?.map(|_| entry)
+}
+
+/// Whether the row's key has expired by the time `to`, or one of its elements may expire between `from`
 /// and `to`.
 pub(super) fn may_expire_between(row: &Row, from: UnixMillis, to: UnixMillis) -> bool {
     row.content.is_expired(to) || row.content.may_lose_fields(from.min(to), from.max(to))
@@ -61,8 +67,9 @@ pub(super) fn is_decoded(row: &Row) -> bool {
 }
 
 fn outline(row: &Row) -> Option<Outline> {
-    let (len, expires_at) = (row.content.data_len(), row.content.expires_at());
-    row.content.data_type().map(|data_type| Outline { data_type, len, expires_at })
+    let (len, expires_at, is_blessed) =
+        (row.content.data_len(), row.content.expires_at(), row.content.is_blessed());
+    row.content.data_type().map(|data_type| Outline { data_type, len, expires_at, is_blessed })
 }
 
 /// Returns the range of a string's bytes that a call wants to see, or `None` if it does not ask for a slice of a
@@ -90,11 +97,11 @@ pub fn entry(row: Option<&Row>) -> Result<Option<Entry>, CommandError> {
 pub fn entry_of(content: &Content) -> Result<Option<Entry>, Damaged> {
     let (value, expires_at) = match content {
         Content::Tombstone => return Ok(None),
-        Content::Value { data_type, data, expires_at } => (Value::decode(*data_type, data)?, *expires_at),
-        Content::Open { open, expires_at } => (open.value().clone(), *expires_at),
+        Content::Value { data_type, data, expires_at, .. } => (Value::decode(*data_type, data)?, *expires_at),
+        Content::Open { open, expires_at, .. } => (open.value().clone(), *expires_at),
         Content::Large { .. } => return Err(Damaged),
     };
-    Ok(Some(Entry { value, expires_at }))
+    Ok(Some(Entry { value, expires_at, is_blessed: content.is_blessed() }))
 }
 
 pub(super) fn damaged(error: Damaged) -> CommandError {
@@ -129,9 +136,9 @@ pub(super) fn change(change: tercet_commands::Change) -> Change {
 }
 
 #[inline]
-pub fn content_of(Entry { value, expires_at }: Entry) -> Content {
+pub fn content_of(Entry { value, expires_at, is_blessed }: Entry) -> Content {
     match value {
-        Value::String(bytes) => Content::string(bytes, expires_at),
-        value => Content::Open { open: Arc::new(Open::made(value)), expires_at },
+        Value::String(bytes) => Content::string(bytes, expires_at).blessed(is_blessed),
+        value => Content::Open { open: Arc::new(Open::made(value)), expires_at, is_blessed },
     }
 }

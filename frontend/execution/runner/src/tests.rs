@@ -135,7 +135,7 @@ fn keys_that_a_call_finds_while_it_runs_are_read_for_it() {
 fn a_damaged_value_is_an_error() {
     let (_, coordinator) = engine();
     let data = Bytes::from_static(b"\xff");
-    let content = Content::Value { data_type: DataType::Hash, data, expires_at: None };
+    let content = Content::Value { data_type: DataType::Hash, data, expires_at: None, is_blessed: false };
     drop(coordinator.set(key("k"), content));
     assert_eq!(run(&coordinator, get(&["k"])), Err("ERR a stored value is damaged".into()));
 }
@@ -143,7 +143,7 @@ fn a_damaged_value_is_an_error() {
 #[test]
 fn only_the_requested_slice_of_a_large_string_is_fetched() {
     let body = Body::new(BodyId::new(Incarnation(1), 1), 5_000_000);
-    let content = Content::Large { data_type: DataType::String, body, expires_at: None };
+    let content = Content::Large { data_type: DataType::String, body, expires_at: None, is_blessed: false };
     let row = Row { key: key("k"), ballot: Ballot::ZERO, clock: VectorClock::new(), content, checksum: None };
     let call = Call::read(key("k"), |view| {
         let length = view.outline(0).map_or(0, |outline| outline.len);
@@ -314,7 +314,12 @@ async fn the_expiry_of_a_large_value_changes_without_its_bytes() {
     for data_type in [DataType::String, DataType::List] {
         let coordinator = Coordinator::new(MemoryEngine::new());
         let body = Body::new(BodyId::new(Incarnation(1), 1), 5_000_000);
-        let large = |end: Option<i64>| Content::Large { data_type, body, expires_at: end.map(UnixMillis) };
+        let large = |end: Option<i64>| Content::Large {
+            data_type,
+            body,
+            expires_at: end.map(UnixMillis),
+            is_blessed: false,
+        };
         coordinator.set(Key::new(Database::ZERO, "k").unwrap(), large(None)).await.unwrap();
         for (line, changed, after) in [
             ("expireat k 9000000000", 1, Some(large(Some(9_000_000_000_000)))),

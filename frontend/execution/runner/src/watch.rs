@@ -76,6 +76,7 @@ fn is_same(then: &Row, now: &Row) -> bool {
 
 fn is_same_content(then: &Content, now: &Content) -> bool {
     match (then.body(), now.body()) {
+        _ if then.is_blessed() != now.is_blessed() => false,
         (Some(one), Some(other)) => one.is_same(other) && then.expires_at() == now.expires_at(),
         _ if then.is_paged() || now.is_paged() => {
             then.open().zip(now.open()).is_some_and(|(then, now)| then.is_same_version(now))

@@ -50,7 +50,7 @@ pub(super) async fn fetch_shown(
     coordinator.load_whole(len, move || shown(&row, now)).await?
 }
 
-/// A value to be serialized as JSON, without the hash fields that have expired by the given time.
+/// A value to be serialized as JSON, without the fields and members that have expired by the given time.
 pub(super) struct Json<'a>(pub(super) &'a Value, pub(super) UnixMillis);
 
 impl Serialize for Json<'_> {
@@ -62,7 +62,7 @@ impl Serialize for Json<'_> {
                 out.collect_map(hash.iter(self.1).map(|(name, field)| (Text(name), Text(field.value))))
             }
             Value::List(list) => out.collect_seq(list.iter().map(Text)),
-            Value::Set(set) => out.collect_seq(set.iter().map(Text)),
+            Value::Set(set) => out.collect_seq(set.as_of(self.1).iter().map(Text)),
             Value::SortedSet(set) => {
                 out.collect_map(set.iter().map(|(member, score)| (Text(member), Score(score.get()))))
             }
@@ -108,7 +108,12 @@ mod tests {
         store.run(&words(command));
         let key = Key::new(Store::DATABASE, "k").unwrap();
         let value = &store.entries[&key].value;
-        let content = Content::Value { data_type: value.data_type(), data: value.encode(), expires_at: None };
+        let content = Content::Value {
+            data_type: value.data_type(),
+            data: value.encode(),
+            expires_at: None,
+            is_blessed: false,
+        };
         let row = Row { key, ballot: Ballot::ZERO, clock: VectorClock::new(), content, checksum: None };
         String::from_utf8(shown(&row, store.now).unwrap().to_vec()).unwrap()
     }
@@ -163,7 +168,7 @@ mod tests {
         // Each pager has to read the pages anew.
         let row = |nth| {
             let open = Arc::new(Open::from_root(&pager(nth), &key, data_type, &root).unwrap());
-            let (key, content) = (key.clone(), Content::Open { open, expires_at: None });
+            let (key, content) = (key.clone(), Content::Open { open, expires_at: None, is_blessed: false });
             Arc::new(Row { key, ballot: Ballot::ZERO, clock: VectorClock::new(), content, checksum: None })
         };
 

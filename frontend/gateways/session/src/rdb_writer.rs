@@ -8,9 +8,9 @@ use std::os::unix::fs::FileExt;
 
 use crc::{Digest, Table};
 use serde::{Deserialize, Serialize};
+use tercet_commands::Entry;
 use tercet_commands::rdb::Trailers;
 use tercet_commands::rdb::file::{self, CHECKSUM, HEADER_BYTES};
-use tercet_common::{UnixMillis, Value};
 
 type Checksum = Digest<'static, u64, Table<16>>;
 
@@ -63,18 +63,12 @@ impl Writer {
         self.append(&item, version)
     }
 
-    pub fn key(
-        &mut self,
-        database: u64,
-        key: &[u8],
-        value: &Value,
-        expires_at: Option<UnixMillis>,
-    ) -> io::Result<()> {
+    pub fn key(&mut self, database: u64, key: &[u8], entry: &Entry) -> io::Result<()> {
         let mut item = Vec::new();
         if self.database != Some(database) {
             file::push_select(&mut item, database);
         }
-        let version = file::push_key_with(&mut item, key, value, expires_at, self.trailers);
+        let version = file::push_key_with(&mut item, key, entry, self.trailers);
         // Only here, because a damaged value interrupts its encoding.
         self.database = Some(database);
         self.append(&item, version)

@@ -128,7 +128,7 @@ impl Entry {
 
     /// Returns whether these words of the command ask for the first page of a database's keys.
     pub fn begins_scan(&self, words: &[Bytes]) -> bool {
-        self.is(Property::OnDatabase(DatabaseOperation::Page)) && words[1] == "0"
+        self.is(Property::OnDatabase(DatabaseOperation::Page)) && words[self.words] == "0"
     }
 
     /// Returns whether the command writes, or runs a script that may.

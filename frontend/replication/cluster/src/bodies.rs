@@ -609,7 +609,7 @@ mod tests {
     }
 
     fn large(data_type: DataType) -> Row {
-        row(Content::Large { data_type, body: body(), expires_at: None })
+        row(Content::Large { data_type, body: body(), expires_at: None, is_blessed: false })
     }
 
     /// Delivers a core's answer to a read that has found `row`, and returns the content that the reader gets.

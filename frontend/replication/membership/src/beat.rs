@@ -76,6 +76,8 @@ pub struct Report {
     /// Whether the worker's real writes or reads fail or hang, regardless of the result of its test commit.
     pub work_fails: bool,
     pub is_short_of_disk: bool,
+    /// The stored format that the worker writes, or 0 for release 0.8.0.
+    pub stored_format: u32,
     /// The state of `database-bytes-max`. Only the worker of `tercet serve` has one.
     pub limit: Option<LimitReport>,
     /// The disk space that the worker has for copies of partitions, and the size of its data. `None` if the worker
@@ -201,6 +203,7 @@ impl Beat {
                 read_only: health.read_only,
                 work_fails: health.work_fails,
                 is_short_of_disk: health.is_short_of_disk,
+                stored_format: health.stored_format,
                 limit: health.limit.map(limit::from_wire),
                 space: health.space.map(|space| Space {
                     room_bytes: space.room_bytes,

@@ -105,7 +105,7 @@ impl World {
                 match command.apply(saw) {
                     Ok(Some(number)) => {
                         let value = answers.with_values(|values| values.value(first + at, before, number));
-                        view.set(at, Entry { value, expires_at: None });
+                        view.set(at, Entry { value, expires_at: None, is_blessed: false });
                     }
                     Ok(None) => view.delete(at),
                     Err(_) => {}

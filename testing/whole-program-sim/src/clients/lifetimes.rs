@@ -1,6 +1,8 @@
 //! Checks that keys and hash fields expire when they should. A client writes each of them once, without an expiry, for
 //! an hour, or for a moment. No client deletes them, so each must live as long as its time to live says, and must not
 //! come back once it was found expired. The client's own clock is always right.
+//!
+//! Every other field is a member of a set instead. The keys without an expiry are blessed, and must stay so.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -99,6 +101,12 @@ impl Lifetimes {
             })
             .await?;
         }
+        for item in items.iter().filter(|item| item.field.is_none() && item.end.is_none()) {
+            retry(deadline, || call(run, format!("SET {} 2", item.key))).await?;
+            if retry(deadline, || call(run, format!("BLESS SET {} NO-EVICT", item.key))).await? != [0] {
+                run.report(Violation::Lifetime, format!("{item} has lost its blessing"));
+            }
+        }
         self.is_checked.store(true, Ordering::Relaxed);
         Ok(())
     }
@@ -106,12 +114,16 @@ impl Lifetimes {
     async fn write(&self, run: &Arc<Run>, is_field: bool, life_millis: Option<i64>) -> Result<(), String> {
         let (number, sent) = (run.unique(), UnixMillis::now().0);
         let expiry = life_millis.map_or_default(|life| format!(" PX {life}"));
-        let key = if is_field { format!("fields{}", number % 3) } else { format!("life{number}") };
+        let key = if is_field { format!("fields{}", number % 4) } else { format!("life{number}") };
         let command = match is_field {
+            true if is_member(number) => format!("SADDEX {key}{expiry} MEMBERS 1 {number}"),
             true => format!("HSETEX {key}{expiry} FIELDS 1 {number} 1"),
             false => format!("SET {key} 1{expiry}"),
         };
         call(run, command).await?;
+        if !is_field && life_millis.is_none() {
+            call(run, format!("BLESS SET {key} NO-EVICT")).await?;
+        }
         let end = |life| sent + life - TOLERANCE_MILLIS..=UnixMillis::now().0 + life + TOLERANCE_MILLIS;
         self.items.lock().push(Item {
             key,
@@ -124,11 +136,17 @@ impl Lifetimes {
     }
 }
 
+/// Whether the field with this number is a member of a set. Its key is then `fields1` or `fields3`.
+fn is_member(field: u64) -> bool {
+    field % 2 == 1
+}
+
 impl Item {
     /// Returns whether this key or hash field exists in the cluster. Reports a violation if it has gone early, has
     /// come back, or is to expire at the wrong time.
     async fn exists(&self, run: &Arc<Run>) -> Result<bool, String> {
         let command = match self.field {
+            Some(field) if is_member(field) => format!("SPEXPIRETIME {} MEMBERS 1 {field}", self.key),
             Some(field) => format!("HPEXPIRETIME {} FIELDS 1 {field}", self.key),
             None => format!("PEXPIRETIME {}", self.key),
         };

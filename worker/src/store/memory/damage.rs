@@ -94,8 +94,7 @@ impl Durable {
     }
 
     pub(super) fn has_damaged_header(&self, place: RowAddress) -> bool {
-        let header =
-            |row: &Row| (row.key.clone(), row.ballot, row.content.data_type(), row.content.expires_at());
+        let header = |row: &Row| (row.key.clone(), row.ballot, row.content.kind(), row.content.expires_at());
         self.originals
             .get(&place)
             .is_some_and(|original| self.rows.get(&place).is_some_and(|row| header(row) != header(original)))

@@ -18,7 +18,7 @@ use super::super::size::outer_len;
 use super::super::{CommitBatch, Damage, RowAddress, StoreError, place_of};
 use super::bodies::id_column;
 
-/// `entry.kind` of a tombstone; other numbers are [`DataType`] codes.
+/// `entry.kind` of a tombstone; other numbers come from [`DataType::kind`].
 pub(super) const TOMBSTONE: i16 = 0;
 /// `entry.kind` of a placeholder, which only locks a row and is deleted in the same transaction.
 pub(super) const PLACEHOLDER: i16 = -1;
@@ -168,19 +168,22 @@ fn decode_row(stored: &Stored, column: usize, ballot: Ballot, value: Option<usiz
     let content = if kind == TOMBSTONE {
         Content::Tombstone
     } else {
-        let data_type = DataType::from_code(kind.try_into().ok()?)?;
+        let (data_type, is_blessed) = DataType::from_kind(kind)?;
         let expires_at = stored.get::<_, Option<i64>>(column + 7).map(UnixMillis);
         let len: Option<i32> = stored.get(column + VALUE_LEN_COLUMN);
         let len = u64::try_from(len.unwrap_or_default()).ok()?;
         match stored.get(column + 8) {
-            Some(body) => Content::Large { data_type, body: decode_body(body)?, expires_at },
-            None if len > INLINE_BYTES_MAX as u64 => {
-                Content::Large { data_type, body: Body::new(BodyId::in_row(ballot), len), expires_at }
-            }
+            Some(body) => Content::Large { data_type, body: decode_body(body)?, expires_at, is_blessed },
+            None if len > INLINE_BYTES_MAX as u64 => Content::Large {
+                data_type,
+                body: Body::new(BodyId::in_row(ballot), len),
+                expires_at,
+                is_blessed,
+            },
             None => {
                 let data =
                     Bytes::copy_from_slice(value.and_then(|value| stored.get(value)).unwrap_or_default());
-                Content::Value { data_type, data, expires_at }
+                Content::Value { data_type, data, expires_at, is_blessed }
             }
         }
     };
@@ -339,7 +342,7 @@ impl<'a> RowColumns<'a> {
     }
 
     fn push(&mut self, place: RowAddress, row: &'a Row) -> Result<(), StoreError> {
-        let kind = row.content.data_type().map_or(TOMBSTONE, |data_type| i16::from(data_type.code()));
+        let kind = i16::from(row.content.kind());
         let value = match &row.content {
             Content::Value { data, .. } => Some(data.as_ref()),
             Content::Tombstone | Content::Large { .. } | Content::Open { .. } => None,

@@ -66,7 +66,7 @@ fn selection(rows: &str, among: &str) -> String {
            e.database, {damaged} \
          FROM {rows} AS e \
          WHERE (e.partition, e.key_hash) >= ($1::smallint, $2::bytea) AND e.partition <= $3::smallint AND {among} \
-           AND (e.kind <> 0 AND e.database = $5::smallint AND ($6::smallint IS NULL OR e.kind = $6 OR (e.kind, $6) = (7, 1)) \
+           AND (e.kind <> 0 AND e.database = $5::smallint AND ($6::smallint IS NULL OR e.kind % 16 = $6 OR (e.kind % 16, $6) = (7, 1)) \
                AND ($7::bytea IS NULL OR substring(e.key FROM 1 FOR octet_length($7)) = $7) \
              OR get_byte(e.key_hash, 15) < $8::int OR {damaged})"
     )
@@ -179,8 +179,11 @@ impl Seen {
 /// Converts a result row to a listed key with its ballot, or returns `None` if the row is damaged.
 fn listed_at(row: &Stored, place: RowAddress) -> Option<Listed> {
     let ballot = ballot_at(row, 5).ok().filter(|_| !row.get::<_, bool>(10))?;
-    let data_type = DataType::from_code(row.get::<_, i16>(3).try_into().ok()?)?.shown();
+    let (data_type, is_blessed) = DataType::from_kind(row.get::<_, i16>(3))?;
     let key = key_at(row, 2, 9)?;
     let expires_at = row.get::<_, Option<i64>>(4).map(UnixMillis);
-    Some(Listed { key: ListedKey { place, key, data_type, expires_at }, ballot })
+    Some(Listed {
+        key: ListedKey { place, key, data_type: data_type.shown(), expires_at, is_blessed },
+        ballot,
+    })
 }

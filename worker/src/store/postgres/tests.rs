@@ -1249,7 +1249,8 @@ async fn the_view_of_elements_shows_only_live_ones() {
     }
     let data = Value::Hash(hash).encode();
     for (key, expires_at) in times {
-        let content = Content::Value { data_type: DataType::Hash, data: data.clone(), expires_at };
+        let content =
+            Content::Value { data_type: DataType::Hash, data: data.clone(), expires_at, is_blessed: false };
         put(&store, Row { content, ..row(key, 1, "") }).await;
     }
     store.close().await;
@@ -1261,6 +1262,34 @@ async fn the_view_of_elements_shows_only_live_ones() {
         .await
         .unwrap();
     assert_eq!(shown().await, None);
+}
+
+#[tokio::test]
+async fn the_views_show_blessed_keys_and_the_expiry_of_members() {
+    let (database, admin) = migrated_database().await;
+    let store = opened(&database).await;
+    let mut set = tercet_common::value::Set::default();
+    for (name, expires_at) in [("past", Some(5)), ("future", Some(4 << 40)), ("none", None)] {
+        set.insert_until(name.into(), expires_at.map(UnixMillis));
+    }
+    let data = tercet_common::Value::Set(set).encode();
+    let content = Content::Value { data_type: DataType::Set, data, expires_at: None, is_blessed: true };
+    put(&store, Row { content, ..row("set", 1, "") }).await;
+    put(&store, Row { content: Content::string("v", None).blessed(true), ..row("blessed", 1, "") }).await;
+    put(&store, row("plain", 1, "v")).await;
+    store.close().await;
+    for (sql, expected) in [
+        (
+            "SELECT string_agg(concat_ws(' ', key, kind, blessed), ', ' ORDER BY key) FROM tercet.kv",
+            "blessed string t, plain string f, set set t",
+        ),
+        (
+            "SELECT string_agg(concat_ws(' ', name, expires_at > now()), ', ' ORDER BY name) FROM tercet.element",
+            "future t, none",
+        ),
+    ] {
+        assert_eq!(admin.query_one(sql, &[]).await.unwrap().get::<_, &str>(0), expected);
+    }
 }
 
 #[tokio::test]

@@ -162,7 +162,15 @@ pub(super) fn a_read_waits_for_a_transaction_that_can_renew_an_expired_field() {
         let (mut all, mut hash) = (Tenures::new(), Hash::default());
         let field = Field { value: "v".into(), expires_at: Some(UnixMillis(all.world.wall.0 + life)) };
         hash.insert("f".into(), field, all.world.wall);
-        all.set(0, "a", Content::Open { open: Arc::new(Open::made(Value::Hash(hash))), expires_at: None });
+        all.set(
+            0,
+            "a",
+            Content::Open {
+                open: Arc::new(Open::made(Value::Hash(hash))),
+                expires_at: None,
+                is_blessed: false,
+            },
+        );
         all.checkpoint(0);
         all.advance_clock(10);
         assert_eq!(all.script_locks(Event::Begin, "a"), Ok(true));

@@ -133,8 +133,9 @@ pub(super) fn recovered_keys_are_listed_while_their_checkpoint_never_ends() {
     let expires_at = Some(UnixMillis(i64::MAX / 2));
     all.set(0, "c", Content::string("new", expires_at)).take().unwrap().unwrap();
     all.claim(&[]);
-    let edited = KeyState::Present { data_type: None, expires_at: None, data_len: 0 };
-    let created = KeyState::Present { data_type: Some(DataType::String), expires_at, data_len: 3 };
+    let edited = KeyState::Present { data_type: None, expires_at: None, data_len: 0, is_blessed: false };
+    let created =
+        KeyState::Present { data_type: Some(DataType::String), expires_at, data_len: 3, is_blessed: false };
     // The checkpoint reads the exit markers, and finds none.
     for may_be_void in [true, false] {
         for (name, state) in [("a", edited), ("b", KeyState::Absent), ("c", created)] {

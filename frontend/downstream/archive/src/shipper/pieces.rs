@@ -28,17 +28,18 @@ impl Pieces {
     /// recorded as damaged.
     pub(super) fn new(key: &Key, redo: Option<Redo>, time: UnixMillis) -> Self {
         let mut unread = None;
+        let is_blessed = matches!(&redo, Some(Redo::Put(content)) if content.is_blessed());
         let (kind, data_type, data, expires_at) = match redo {
             Some(Redo::Edit { edits, expires_at }) => (Kind::Edit, None, edits.into(), expires_at),
             Some(Redo::Put(Content::Tombstone)) => (Kind::Delete, None, Bytes::new(), None),
-            Some(Redo::Put(Content::Value { data_type, data, expires_at })) => {
+            Some(Redo::Put(Content::Value { data_type, data, expires_at, .. })) => {
                 (Kind::Put, Some(data_type), data, expires_at)
             }
-            Some(Redo::Put(Content::Open { open, expires_at })) if open.is_paged() => {
+            Some(Redo::Put(Content::Open { open, expires_at, .. })) if open.is_paged() => {
                 unread = Some((open.clone(), 0));
                 (Kind::Put, Some(open.data_type()), Bytes::new(), expires_at)
             }
-            Some(Redo::Put(Content::Open { open, expires_at })) => {
+            Some(Redo::Put(Content::Open { open, expires_at, .. })) => {
                 match pages::blocking(|| open.value().encode()) {
                     Ok(data) => (Kind::Put, Some(open.data_type()), data, expires_at),
                     Err(_) => (Kind::Damaged, None, Bytes::new(), expires_at),
@@ -53,7 +54,7 @@ impl Pieces {
             database: key.database().get().into(),
             key: key.bytes(),
             kind: kind.into(),
-            data_type: data_type.map_or(0, |data_type| data_type.code().into()),
+            data_type: data_type.map_or(0, |data_type| data_type.kind(is_blessed).into()),
             expires_at_ms: expires_at.map(|at| at.0),
             data,
             begins_batch: false,

@@ -104,8 +104,8 @@ fn change_of(record: Record, data: Vec<u8>) -> Option<Change> {
     let expires_at = record.expires_at_ms.map(UnixMillis);
     let redo = match record.kind() {
         Kind::Put => {
-            let data_type = DataType::from_code(record.data_type.try_into().ok()?)?;
-            Some(Redo::Put(Content::Value { data_type, data: data.into(), expires_at }))
+            let (data_type, is_blessed) = DataType::from_kind(record.data_type)?;
+            Some(Redo::Put(Content::Value { data_type, data: data.into(), expires_at, is_blessed }))
         }
         Kind::Edit => Some(Redo::Edit { edits: data, expires_at }),
         Kind::Delete => Some(Redo::Put(Content::Tombstone)),

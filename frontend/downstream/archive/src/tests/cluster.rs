@@ -79,7 +79,10 @@ impl State {
         let mut list = if let Some(Value::List(list)) = value { list } else { List::default() };
         list.remove_range(0..list.len().saturating_sub(2));
         list.insert(list.len(), item.into());
-        self.write(key(name), Content::Open { open: Open::made(Value::List(list)).into(), expires_at: None });
+        self.write(
+            key(name),
+            Content::Open { open: Open::made(Value::List(list)).into(), expires_at: None, is_blessed: false },
+        );
     }
 
     /// Returns the test cluster's present time, and the keys that a restore of that moment must give.

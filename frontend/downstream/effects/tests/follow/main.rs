@@ -13,7 +13,8 @@ use tercet_harness::resp::Reply;
 use self::replica::Replica;
 use self::source::{HASH, JSON, LIST, Mix, SET, SORTED_SET, STREAM, STRING, Source, commands, explore};
 
-const ALL: FollowerFeatures = FollowerFeatures { field_expiry: true, json: true, trailers: None };
+const ALL: FollowerFeatures =
+    FollowerFeatures { field_expiry: true, member_expiry: true, json: true, trailers: None };
 const REDIS_TYPES: [Mix; 6] = [STRING, HASH, SET, SORTED_SET, LIST, STREAM];
 
 /// Describes a value as a sorted list of strings, for comparing a source with its follower. The list leaves
@@ -23,7 +24,10 @@ fn facts(value: &Value, abilities: FollowerFeatures) -> Vec<String> {
         Value::Hash(hash) => Vec::from_iter(hash.iter(UnixMillis(0)).map(|(name, field)| {
             format!("{:?}", (name, field.value, field.expires_at.filter(|_| abilities.field_expiry)))
         })),
-        Value::Set(set) => set.iter().map(|member| format!("{member:?}")).collect(),
+        Value::Set(set) => set
+            .with_expiries()
+            .map(|(member, at)| format!("{:?}", (member, at.filter(|_| abilities.member_expiry))))
+            .collect(),
         Value::Stream(stream) => stream_facts(stream),
         other => vec![rdb::dump(other).escape_ascii().to_string()],
     };
@@ -49,6 +53,10 @@ fn assert_holds(replica: &mut Replica, key: &str, entry: Option<&Entry>, context
     let expiry = entry.map_or(-2, |entry| entry.expires_at.map_or(-1, |at| at.0));
     assert_eq!(replica.call(&format!("pexpiretime {key}")), Reply::Integer(expiry), "{context}");
     let Some(entry) = entry else { return };
+    if replica.abilities.member_expiry {
+        let flags = Vec::from_iter(entry.is_blessed.then(|| Reply::bulk("NO-EVICT")));
+        assert_eq!(replica.call(&format!("bless get {key}")), Reply::Array(flags), "{context}");
+    }
     let Reply::Bulk(payload) = replica.call(&format!("dump {key}")) else { panic!("{context}") };
     let held = rdb::restore(&payload, &Limits::default()).expect(context);
     assert_eq!(facts(&held, ALL), facts(&entry.value, replica.abilities), "{context}");
@@ -107,10 +115,25 @@ fn json_commands_follow_random_transactions() {
 }
 
 #[test]
+fn expiring_members_and_blessings_follow_random_transactions() {
+    for mix in [SET, SORTED_SET] {
+        let mut follower = Store::default();
+        // A replica lets nothing expire by itself.
+        follower.now = UnixMillis(0);
+        explore(mix, |step, context| {
+            apply(&mut follower, &step.effects(ALL).0, context);
+            let [held, sent] = [follower.entries.values().next(), step.after.as_ref()]
+                .map(|entry| entry.map(|entry| (facts(&entry.value, ALL), entry.is_blessed)));
+            assert_eq!(held, sent, "{context}");
+        });
+    }
+}
+
+#[test]
 fn a_long_string_goes_in_pieces() {
     let (step, mut follower) = (Source::default().run("setrange k 5000000 x"), Store::default());
     let (effects, _) = step.effects(ALL);
-    assert_eq!(commands(&effects).len(), 2);
+    assert_eq!(commands(&effects).iter().filter(|words| words[0] != "BLESS").count(), 2);
     apply(&mut follower, &effects, "a long string");
     assert!(follower.entries.values().next() == step.after.as_ref());
 }
@@ -159,6 +182,8 @@ fn omissions_are_reported() {
     for (setup, edit, omission) in [
         ("json.set k $ [1]", "json.arrappend k $ 2", Omission::Json),
         ("hset k f v", "hexpire k 9 fields 1 f", Omission::FieldExpiry),
+        ("sadd k m", "sexpire k 9 members 1 m", Omission::MemberExpiry),
+        ("set k v", "bless set k no-evict", Omission::Blessing),
         (stream, "xadd k idmp p m * f v", Omission::StreamIdempotence),
         (stream, "xnack k g fail ids 1 1", Omission::NackedEntries),
     ] {

@@ -27,8 +27,14 @@ impl Replica {
         let redis = (!skip_without(PROGRAM)).then(|| Redis::start(&[]).expect("Redis starts"))?;
         let mut client = redis.connect().expect("a connection");
         let info = client.call(&["info", "server"]).expect("a reply").expect_text();
-        let abilities =
-            FollowerFeatures { field_expiry: info.contains("redis_version:8"), json: false, trailers: None };
+        let member_expiry =
+            client.call(&["command", "info", "saddex"]).expect("a reply").to_string().contains("saddex");
+        let abilities = FollowerFeatures {
+            member_expiry,
+            field_expiry: info.contains("redis_version:8"),
+            json: false,
+            trailers: None,
+        };
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let port = listener.local_addr().expect("an address").port().to_string();
         client.call(&["replicaof", "127.0.0.1", &port]).expect("a reply");

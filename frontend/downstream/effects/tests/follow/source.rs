@@ -32,7 +32,10 @@ impl Source {
             return ExecutedTransaction { before, after: None, edits: None };
         };
         let open = self.settled.insert(Open::made(entry.value.clone()));
-        let edits = open.settle(earlier.as_ref());
+        // As in the log, a change of the blessing is no edit.
+        let edits = open
+            .settle(earlier.as_ref())
+            .filter(|_| before.as_ref().is_some_and(|before| before.is_blessed == entry.is_blessed));
         entry.value = open.value().clone();
         ExecutedTransaction { before, after: Some(entry.clone()), edits }
     }
@@ -83,7 +86,11 @@ pub(crate) const HASH: Mix = (
     "hset k f# # f# #|hset k f# v|hdel k f# f# a|hincrby k f# 1|hpersist k fields 1 f#|hpexpire k 1# fields 1 f#
     |hpexpireat k 900000000000# fields 2 f# a",
 );
-pub(crate) const SET: Mix = ("sadd k 1", "sadd k # #|sadd k m#|srem k # m#|spop k 2");
+pub(crate) const SET: Mix = (
+    "sadd k 1",
+    "sadd k # #|sadd k m#|srem k # m#|spop k 2|spexpire k 1# members 1 #|spersist k members 2 # m#
+    |saddex k pxat 900000000000# members 2 # m#|saddex k members 1 #",
+);
 pub(crate) const SORTED_SET: Mix = (
     "zadd k 1 a",
     "zadd k # m# # m## #.# m##|zadd k -inf m# 1e30# m# 5e-324 m# inf m#|zincrby k 0.1 m#|zrem k m#|zpopmin k 2
@@ -112,11 +119,13 @@ pub(crate) const JSON: Mix = (
     |json.del k $.m#.*|json.set k $.a [&,[&]]"#,
 );
 
+const OF_ANY_TYPE: [&str; 4] =
+    ["pexpireat k 900000000000#", "persist k", "bless set k no-evict", "bless clear k no-evict"];
+
 /// Runs seeded random transactions from the given templates, and calls `check` with each result and a
 /// description for failures. The variable `EFFECTS_SEEDS` sets the number of seeds, which is 4 by default.
 pub(crate) fn explore((first, choices): Mix, mut check: impl FnMut(&ExecutedTransaction, &str)) {
-    let choices =
-        Vec::from_iter(choices.split('|').chain(["pexpireat k 900000000000#", "persist k"]).map(str::trim));
+    let choices = Vec::from_iter(choices.split('|').chain(OF_ANY_TYPE).map(str::trim));
     for seed in 0..std::env::var("EFFECTS_SEEDS").map_or(4, |seeds| seeds.parse().expect("a number")) {
         let (mut source, mut random, mut last_id) = (Source::default(), Random::new(2 * seed), 0);
         let mut lines = vec![first];

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use prost::Message;
-use tercet_commands::CommandError;
+use tercet_commands::{CommandError, Server};
 use tercet_common::{Content, Database, Key};
 use tercet_coordinator::databases::role::Role;
 use tercet_coordinator::transaction::Intent;
@@ -311,8 +311,14 @@ impl Site {
             skips_absent: frame.place.as_ref().is_some_and(|place| place.copy.is_some() || place.lacks_keys),
             has_events: part == Part::Writes,
         };
-        let Outcome { mut changes, has_field_expiry, added_bytes } =
+        let Outcome { mut changes, written, added_bytes } =
             apply::run(&mut transaction, &steps, rules).await.map_err(CommitError::refusal)?;
+        if (written.member_expiry || written.blessing) && self.coordinator.hub().has_earlier_release() {
+            tracing::warn!(
+                "the source has blessed keys or expiring set members: finish the upgrade of this site"
+            );
+            return Err(OpError::Busy(tercet_coordinator::Busy::Workers).into());
+        }
         let (mut progress, mut verdict) = (progress_after(frame, before), FrameAction::Store(Duration::ZERO));
         if let Some(shortage) = shortage {
             let held_bytes = shortage.held_bytes.max(progress.held_bytes);
@@ -330,15 +336,20 @@ impl Site {
             // A frame with a moment ends a round of the spool, so the site has about as much data as its source.
             progress.held_bytes = bytes;
         }
-        // The source writes this key past its log, so the spool lacks it.
-        let marks = has_field_expiry && !self.shared.has_field_expiry.load(Ordering::Relaxed);
-        if marks {
-            transaction.extend(vec![names::field_expiry()]).await.map_err(CommitError::refusal)?;
-            changes.push((names::field_expiry(), Change::Write(Content::string("", None))));
+        // The source writes these keys past its log, so the spool lacks them.
+        let marks = written.field_expiry && !self.shared.has_field_expiry.load(Ordering::Relaxed);
+        let marks_blessing = written.blessing && !self.coordinator.hub().blessings().is_marked();
+        for marker in marks.then(names::field_expiry).into_iter().chain(marks_blessing.then(names::blessings))
+        {
+            transaction.extend(vec![marker.clone()]).await.map_err(CommitError::refusal)?;
+            changes.push((marker, Change::Write(Content::string("", None))));
         }
         let has_changes = !changes.is_empty();
         self.commit(transaction, changes, progress).await?;
         self.shared.has_field_expiry.fetch_or(marks, Ordering::Relaxed);
+        if marks_blessing {
+            self.coordinator.hub().blessings().marked();
+        }
         if has_changes {
             self.coordinator.waiters().recheck_all();
         }

@@ -410,8 +410,8 @@ impl<'a> Feed<'a> {
             let Some(key) = self.layout.followed_name(stored) else { continue };
             let step = match redo {
                 _ if withheld.as_ref().is_some_and(|documents| documents.contains(&key)) => continue,
-                Some(Redo::Put(Content::Value { data_type, data, expires_at })) => {
-                    KeyStep::Put { data_type, data, expires_at }
+                Some(Redo::Put(Content::Value { data_type, data, expires_at, is_blessed })) => {
+                    KeyStep::Put { data_type, data, expires_at, is_blessed }
                 }
                 Some(Redo::Edit { edits, expires_at }) => KeyStep::Edit { edits: edits.into(), expires_at },
                 Some(Redo::Put(Content::Tombstone)) => KeyStep::Delete,

@@ -177,7 +177,7 @@ mod tests {
     fn short_bodies_share_a_page_and_a_large_one_has_its_own() {
         let large = |len: usize| {
             let body = Body::new(BodyId::new(Incarnation(1), 1), len as u64);
-            Content::Large { data_type: DataType::String, body, expires_at: None }
+            Content::Large { data_type: DataType::String, body, expires_at: None, is_blessed: false }
         };
         let (inline, short, long) =
             (Content::string("v", None), large(PAGE_BYTES / 3), large(2 * PAGE_BYTES));

@@ -592,6 +592,8 @@ async fn large_collections_arrive_in_parts() {
     );
     store.run(&words("bf.reserve b 0.001 1000000"));
     (0..10_000).for_each(|n| drop(store.run(&words(&format!("bf.add b {n}")))));
+    store.run(&words("saddex s pxat 9000000000000 members 1 m"));
+    store.run(&words("bless set s no-evict"));
     store.run(&words("xgroup create x g 0"));
     store.run(&words("xreadgroup group g c count 50 streams x >"));
     let values = Vec::from_iter(store.entries.into_iter().map(|(key, entry)| (key, rows::content_of(entry))));

@@ -9,7 +9,10 @@ use crate::{Entry, Random, Reply};
 
 fn put(store: &mut Store, name: &'static str, bytes: &[u8], is_rope: bool) {
     let value = if is_rope { Value::Rope(Rope::from(bytes)) } else { Value::String(bytes.to_vec().into()) };
-    store.entries.insert(Key::new(Store::DATABASE, name).unwrap(), Entry { value, expires_at: None });
+    store.entries.insert(
+        Key::new(Store::DATABASE, name).unwrap(),
+        Entry { value, expires_at: None, is_blessed: false },
+    );
 }
 
 fn bit(bytes: &[u8], at: usize) -> bool {
@@ -57,7 +60,7 @@ fn the_gaps_of_a_rope_count_as_zeros() {
         bytes[ones.clone()].fill(0xff);
         rope.write(ones.start, &bytes[ones]);
     }
-    let entry = Entry { value: Value::Rope(rope), expires_at: None };
+    let entry = Entry { value: Value::Rope(rope), expires_at: None, is_blessed: false };
     store.entries.insert(Key::new(Store::DATABASE, "k").unwrap(), entry);
     let edges = [1, 126, 252, 378, 400, 504, 630, 899].map(|at| [at * 8 - 1, at * 8, at * 8 + 3]).concat();
     for first in &edges {

@@ -44,7 +44,7 @@ fn parse(mut args: Args) -> Result<Call, CommandError> {
         let Some(copied) = view.entry(0).cloned().filter(|_| replaces || !view.exists(1)) else {
             return Ok(Reply::Integer(0));
         };
-        view.set(1, copied);
+        view.replace(1, copied);
         view.notify_only(1, Event::NEW);
         view.notify_only(1, Event::generic("copy_to"));
         Ok(Reply::Integer(1))

@@ -31,7 +31,9 @@ pub(super) static DUMP: Command = Command {
 pub(super) static RESTORE: Command = Command {
     name: "restore",
     arity: -4,
-    syntax: Syntax("key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ frequency]"),
+    syntax: Syntax(
+        "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ frequency] [NO-EVICT]",
+    ),
     flags: &[Flag::Write, Flag::DenyOom],
     keys: Keys(&[KeySpec::at(1, KeyFlags::REPLACE)]),
     tips: Tips::None,
@@ -40,13 +42,16 @@ pub(super) static RESTORE: Command = Command {
     summary: "Creates a key from the serialized representation of a value.",
     since: "2.6.0",
     complexity: "O(N) where N is the length of the value.",
+    notes: "`NO-EVICT` is not in Redis: it blesses the key, as `BLESS SET` does.",
     run: Some(restore),
     ..ROW
 };
 
 pub(super) static RESTORE_ASKING: Command = Command {
     name: "restore-asking",
-    syntax: Syntax("key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ frequency]"),
+    syntax: Syntax(
+        "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ frequency] [NO-EVICT]",
+    ),
     flags: &[Flag::Write, Flag::DenyOom, Flag::Asking],
     keys: Keys(&[KeySpec::at(1, KeyFlags::REPLACE)]),
     tips: Tips::None,
@@ -66,6 +71,7 @@ fn dump(mut args: Args) -> Result<Call, CommandError> {
 struct Options {
     replace: bool,
     absolute_ttl: bool,
+    blesses: bool,
     usage: Option<Usage>,
 }
 
@@ -78,6 +84,8 @@ impl Options {
                 options.replace = true;
             } else if args.take_keyword("ABSTTL") {
                 options.absolute_ttl = true;
+            } else if args.take_keyword("NO-EVICT") {
+                options.blesses = true;
             } else if !frequency && args.len() >= 2 && args.take_keyword("IDLETIME") {
                 idle_time = true;
                 let Ok(seconds) = u64::try_from(args.next_i64()?) else {
@@ -114,13 +122,13 @@ fn restore(mut args: Args) -> Result<Call, CommandError> {
             }
             pages::spend(payload.len() / 64);
             let (value, deadline) = parse(&ttl, &payload, options, &view.limits, clock)?;
-            Ok(put(view, value, deadline, options.usage))
+            put(view, value, deadline, options)
         }));
     }
     let parsed = parse(&ttl, &payload, options, &args.limits(), clock);
     if options.replace {
         let (value, deadline) = parsed?;
-        return Ok(Call::overwrite(key, move |view| Ok(put(view, value.clone(), deadline, options.usage))));
+        return Ok(Call::overwrite(key, move |view| put(view, value.clone(), deadline, options)));
     }
     // As in Redis, a key in the way is reported before a wrong payload is.
     Ok(Call::update(key, move |view| {
@@ -128,24 +136,32 @@ fn restore(mut args: Args) -> Result<Call, CommandError> {
             return busy();
         }
         let (value, deadline) = parsed.clone()?;
-        Ok(put(view, value, deadline, options.usage))
+        put(view, value, deadline, options)
     }))
 }
 
-fn put(view: &mut View<'_>, value: Value, deadline: Option<Deadline>, usage: Option<Usage>) -> Reply {
+fn put(
+    view: &mut View<'_>,
+    value: Value,
+    deadline: Option<Deadline>,
+    options: Options,
+) -> Result<Reply, CommandError> {
+    if options.blesses || value.has_expiring_members() {
+        view.check_no_earlier_release()?;
+    }
     let expires_at = deadline.map(|deadline| deadline.at(view.now()));
     match expires_at {
         Some(at) if at.has_come(view.now()) => view.delete(0),
         _ => {
-            view.set(0, Entry { value, expires_at });
+            view.set(0, Entry { value, expires_at, is_blessed: options.blesses });
             view.notify_only(0, Event::NEW);
         }
     }
     view.notify_stored(0, Event::generic("restore"));
-    if let Some(usage) = usage {
+    if let Some(usage) = options.usage {
         view.server.set_usage(view.key(0), usage, view.now());
     }
-    Reply::OK
+    Ok(Reply::OK)
 }
 
 /// Decodes the arguments of RESTORE, and returns the value with its expiry, if it has one.

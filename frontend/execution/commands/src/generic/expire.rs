@@ -91,6 +91,11 @@ impl Condition {
         said.map(|(_, is_set)| **is_set = true).is_some()
     }
 
+    /// Returns the number of different options that were given.
+    pub(crate) fn count(self) -> usize {
+        [self.nx, self.xx, self.gt, self.lt].into_iter().filter(|is_set| *is_set).count()
+    }
+
     fn parse(args: &mut Args) -> Result<Self, CommandError> {
         let mut this = Self::default();
         while this.take(args) {}

@@ -1,5 +1,6 @@
 //! Commands that work on keys of any type, such as DEL, EXPIRE, RENAME and DUMP.
 
+pub mod bless;
 mod copy;
 mod del;
 mod dump;
@@ -15,6 +16,7 @@ use super::{Category, Command};
 
 /// The command table's rows for the commands that work on keys of any type.
 pub static COMMANDS: &[&Command] = &[
+    &bless::BLESS,
     &copy::COPY,
     &del::DEL,
     &dump::DUMP,

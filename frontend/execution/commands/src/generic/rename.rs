@@ -56,7 +56,7 @@ fn move_key(mut args: Args) -> Result<Call, CommandError> {
         let Some(moved) = view.entry(0).cloned().filter(|_| !view.exists(1)) else {
             return Ok(Reply::Integer(0));
         };
-        view.set(1, moved);
+        view.replace(1, moved);
         view.delete(0);
         view.notify_only(1, Event::NEW);
         view.notify_only(0, Event::generic("move_from"));
@@ -81,7 +81,7 @@ fn parse(mut args: Args, overwrites: bool) -> Result<Call, CommandError> {
         if !overwrites && view.exists(1) {
             return Ok(reply(false));
         }
-        view.set(1, moved);
+        view.replace(1, moved);
         view.delete(0);
         view.notify_only(1, Event::NEW);
         view.notify_only(0, Event::generic("rename_from"));

@@ -101,7 +101,12 @@ mod tests {
 
     #[test]
     fn remaining_time_is_rounded_to_the_unit() {
-        let outline = |at| Outline { data_type: DataType::String, len: 0, expires_at: Some(UnixMillis(at)) };
+        let outline = |at| Outline {
+            data_type: DataType::String,
+            len: 0,
+            expires_at: Some(UnixMillis(at)),
+            is_blessed: false,
+        };
         let left = |at, unit| answer(Some(outline(at)), unit, Base::Now, UnixMillis(10_000));
         assert_eq!(left(20_000, Unit::Seconds), 10);
         assert_eq!(left(20_499, Unit::Seconds), 10);

@@ -1,14 +1,11 @@
 //! The commands HEXPIRE, HPEXPIRE, HEXPIREAT, HPEXPIREAT and HPERSIST.
 
-use bytes::Bytes;
-use tercet_common::UnixMillis;
-use tercet_common::value::{Field, Hash};
-
 use super::ROW;
-use super::fields::{BAD_COUNT, Expiry, next_fields, options_first};
+use super::fields::{BAD_COUNT, next_fields, options_first};
+use crate::expiring::{Elements, Expiry, Request};
 use crate::generic::expire::Condition;
 use crate::ttl::{Base, Unit};
-use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
+use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Syntax, Tips};
 
 pub(super) static HEXPIRE: Command = Command {
     name: "hexpire",
@@ -65,71 +62,21 @@ pub(super) static HPERSIST: Command = Command {
     ..HEXPIRE
 };
 
-struct Request {
-    expiry: Expiry,
-    condition: Condition,
-    fields: Vec<Bytes>,
-}
-
-impl Request {
-    fn parse(mut args: Args, unit: Unit, base: Base, command: &'static str) -> Result<Self, CommandError> {
-        let expiry = Expiry::next(&mut args, unit, base, command)?;
-        // Unlike EXPIRE, these commands take at most one option.
-        let mut condition = Condition::default();
-        condition.take(&mut args);
-        let fields = next_fields(&mut args, "ERR Parameter `numFields` should be greater than 0")?;
-        Ok(Self { expiry, condition, fields })
-    }
+fn request(mut args: Args, unit: Unit, base: Base, command: &'static str) -> Result<Request, CommandError> {
+    let expiry = Expiry::next(&mut args, unit, base, command)?;
+    // Unlike EXPIRE, these commands take at most one option.
+    let mut condition = Condition::default();
+    condition.take(&mut args);
+    let names = next_fields(&mut args, "ERR Parameter `numFields` should be greater than 0")?;
+    Ok(Request { expiry, condition, names })
 }
 
 fn expire(mut args: Args, unit: Unit, base: Base, command: &'static str) -> Result<Call, CommandError> {
-    let key = args.next_key()?;
-    let request = Request::parse(options_first(args, 1), unit, base, command);
-    Ok(Call::update(key, move |view| {
-        // As in Redis, a key of another type is reported before an invalid argument.
-        view.hash(0)?;
-        let Request { expiry, condition, fields } = request.as_ref().map_err(Clone::clone)?;
-        let now = view.now();
-        let at = expiry.at(now)?;
-        let hash = view.hash_mut(0)?;
-        let codes: Vec<i64> = fields.iter().map(|name| retime(hash, name, *condition, at, now)).collect();
-        view.notify_if(codes.iter().any(|code| *code > 0), 0, super::expiry_event(Some(at), now));
-        Ok(Reply::array(codes.into_iter().map(Reply::Integer)))
-    }))
-}
-
-/// Sets the expiry of one field, and returns Redis's code for the result: -2 if the field is missing, 0 if
-/// the condition fails, 1 if the expiry is set, and 2 if that time has come already.
-fn retime(hash: &mut Hash, name: &Bytes, condition: Condition, at: UnixMillis, now: UnixMillis) -> i64 {
-    let Some(field) = hash.get(name, now) else { return -2 };
-    if !condition.allows(field.expires_at, at) {
-        return 0;
-    }
-    let field = Field { expires_at: Some(at), ..field };
-    hash.insert(name.clone(), field, now);
-    if at.has_come(now) { 2 } else { 1 }
+    Ok(Elements::Fields.expire(args.next_key()?, request(options_first(args, 1), unit, base, command)))
 }
 
 fn persist(mut args: Args) -> Result<Call, CommandError> {
-    let key = args.next_key()?;
-    let fields = next_fields(&mut args, BAD_COUNT);
-    Ok(Call::update(key, move |view| {
-        view.hash(0)?;
-        let fields = fields.as_ref().map_err(Clone::clone)?;
-        let now = view.now();
-        let hash = view.hash_mut(0)?;
-        let code = |name: &Bytes| match hash.get(name, now) {
-            None => -2,
-            Some(Field { expires_at: None, .. }) => -1,
-            Some(field) => {
-                hash.insert(name.clone(), Field { expires_at: None, ..field }, now);
-                1
-            }
-        };
-        let codes: Vec<i64> = fields.iter().map(code).collect();
-        view.notify_if(codes.contains(&1), 0, super::expiry_event(None, now));
-        Ok(Reply::array(codes.into_iter().map(Reply::Integer)))
-    }))
+    Ok(Elements::Fields.persist(args.next_key()?, next_fields(&mut args, BAD_COUNT)))
 }
 
 #[cfg(test)]

@@ -1,14 +1,8 @@
-//! Code shared by the field expiry commands: `FIELDS numfields field [field …]` and
-//! times.
+//! Code shared by the field expiry commands: `FIELDS numfields field [field …]`.
 
 use bytes::Bytes;
-use tercet_common::UnixMillis;
 
-use crate::ttl::{Base, DEADLINES, Deadline, Unit, invalid_expire_time};
 use crate::{Args, CommandError, parse_i64};
-
-/// The latest time at which Redis lets a field expire: in the year 4199.
-const EXPIRES_AT_MAX: UnixMillis = UnixMillis((1 << 46) - 1);
 
 /// Takes `FIELDS`, a count, and that many field names, which must end the command. `bad_count` is the error
 /// if the count is not a positive integer.
@@ -48,36 +42,3 @@ pub(super) fn options_first(args: Args, width: usize) -> Args {
 }
 
 pub(super) const BAD_COUNT: &str = "ERR Number of fields must be a positive integer";
-
-/// The expiry that a client has given for hash fields, with the name of the command that it was given to.
-#[derive(Clone, Copy)]
-pub(super) struct Expiry {
-    deadline: Deadline,
-    command: &'static str,
-}
-
-impl Expiry {
-    pub(super) fn next(
-        args: &mut Args,
-        unit: Unit,
-        base: Base,
-        command: &'static str,
-    ) -> Result<Self, CommandError> {
-        let number = args.next_i64()?;
-        if number < 0 {
-            return Err(CommandError::text("ERR invalid expire time, must be >= 0"));
-        }
-        Ok(Self { deadline: Deadline::new(number, unit, base, command, args.clock())?, command })
-    }
-
-    /// Takes `EX`, `PX`, `EXAT` or `PXAT` and its number if one comes next.
-    pub(super) fn take(args: &mut Args, command: &'static str) -> Result<Option<Self>, CommandError> {
-        let said = DEADLINES.into_iter().find(|(word, ..)| args.take_keyword(word));
-        said.map(|(_, unit, base)| Self::next(args, unit, base, command)).transpose()
-    }
-
-    pub(super) fn at(self, now: UnixMillis) -> Result<UnixMillis, CommandError> {
-        let at = self.deadline.at(now);
-        if at > EXPIRES_AT_MAX { Err(invalid_expire_time(self.command)) } else { Ok(at) }
-    }
-}

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use tercet_common::value::Field;
 
 use super::ROW;
-use super::fields::{BAD_COUNT, Expiry, next_fields, options_first};
+use super::fields::{BAD_COUNT, next_fields, options_first};
+use crate::expiring::{Elements, Expiry};
 use crate::{Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
 
 pub(super) static HGETEX: Command = Command {
@@ -74,7 +75,7 @@ fn hgetex(mut args: Args) -> Result<Call, CommandError> {
             Reply::Bulk(value)
         };
         let values = Reply::array(fields.iter().map(get));
-        view.notify_if(is_changed, 0, super::expiry_event(expires_at, now));
+        view.notify_if(is_changed, 0, Elements::Fields.event(expires_at, now));
         Ok(values)
     }))
 }

@@ -4,8 +4,9 @@ use bytes::Bytes;
 use tercet_common::value::Field;
 
 use super::ROW;
-use super::fields::{Expiry, options_first};
+use super::fields::options_first;
 use super::read::field;
+use crate::expiring::{Elements, Expiry};
 use crate::string::take_presence;
 use crate::{
     Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips, parse_i64,
@@ -124,7 +125,7 @@ fn hsetex(mut args: Args) -> Result<Call, CommandError> {
         } else {
             view.notify_only(0, Event::hash("hset"));
         }
-        view.notify_if(until.is_some(), 0, super::expiry_event(until, now));
+        view.notify_if(until.is_some(), 0, Elements::Fields.event(until, now));
         Ok(Reply::Integer(1))
     }))
 }

@@ -1,12 +1,10 @@
 //! The commands HTTL, HPTTL, HEXPIRETIME and HPEXPIRETIME.
 
-use bytes::Bytes;
-
 use super::ROW;
 use super::fields::{BAD_COUNT, next_fields};
-use super::read::field;
+use crate::expiring::Elements;
 use crate::ttl::{Base, Unit};
-use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
+use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Syntax, Tips};
 
 pub(super) static HTTL: Command = Command {
     name: "httl",
@@ -53,24 +51,7 @@ pub(super) static HPEXPIRETIME: Command = Command {
 };
 
 fn ttl(mut args: Args, unit: Unit, base: Base) -> Result<Call, CommandError> {
-    let key = args.next_key()?;
-    let fields = next_fields(&mut args, BAD_COUNT);
-    Ok(Call::read(key, move |view| {
-        // As in Redis, a key of another type is reported before an invalid argument.
-        view.hash(0)?;
-        let start = if base == Base::Now { view.now().0 } else { 0 };
-        let code = |name: &Bytes| {
-            let Some(field) = field(view, name)? else { return Ok(-2) };
-            let Some(at) = field.expires_at else { return Ok(-1) };
-            let millis = at.0.saturating_sub(start);
-            // Seconds are rounded up here, unlike those of whole keys.
-            Ok(if unit == Unit::Seconds { millis.saturating_add(999) / 1_000 } else { millis })
-        };
-        let fields = fields.as_ref().map_err(Clone::clone)?;
-        Ok(Reply::Array(
-            fields.iter().map(|name| code(name).map(Reply::Integer)).collect::<Result<_, CommandError>>()?,
-        ))
-    }))
+    Ok(Elements::Fields.ttl(args.next_key()?, next_fields(&mut args, BAD_COUNT), unit, base))
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use super::{
     CRC64, Foreign, RestoreError, Trailers, VERSION_VALKEY, foreign, forks, kind, read, templates, unseal,
     write,
 };
-use crate::parse_i64;
+use crate::{Entry, parse_i64};
 
 pub static CHECKSUM: Crc<u64, Table<16>> = CRC64;
 pub const HEADER_BYTES: usize = 9;
@@ -68,6 +68,8 @@ pub enum Item {
     Select(u64),
     /// The next key in the file expires at this time.
     Expiry(UnixMillis),
+    /// BLESS protects the next key in the file from eviction.
+    Blessing,
     Key(Bytes, Value),
     /// This member of the key that came last expires at this time. Only KeyDB writes it.
     MemberExpiry(Bytes, UnixMillis),
@@ -156,7 +158,7 @@ fn item(input: &mut Reader<'_>, version: u16, templates: &Templates) -> Result<I
         IDLE | ENTERPRISE_AGE | ENTERPRISE_SLOT => skip_numbers(input, 1)?,
         RESIZE => skip_numbers(input, 2)?,
         SLOT_INFO => skip_numbers(input, 3)?,
-        BLESSED if version < VERSION_VALKEY => Item::Hint,
+        BLESSED if version < VERSION_VALKEY => Item::Blessing,
         FREQUENCY => input.bytes.byte().map(|_| Item::Hint)?,
         AUX => match (input.blob()?, input.string()?) {
             (name, member) if *name == *AUX_MEMBER => Item::MemberExpiry(member, member_expiry(input)?),
@@ -234,29 +236,29 @@ pub fn push_select(out: &mut Vec<u8>, database: u64) {
     push_number(out, database);
 }
 
-/// Appends a key with its expiry and value to `out`, as items of an RDB file. Returns the lowest RDB version
+/// Appends a key with its expiry, blessing and value to `out`, as items of an RDB file. Returns the lowest RDB version
 /// that a file with this key can have.
-pub fn push_key(out: &mut Vec<u8>, key: &[u8], value: &Value, expires_at: Option<UnixMillis>) -> u16 {
-    push_key_with(out, key, value, expires_at, Trailers::Guarded)
+pub fn push_key(out: &mut Vec<u8>, key: &[u8], entry: &Entry) -> u16 {
+    push_key_with(out, key, entry, Trailers::Guarded)
 }
 
 /// Appends a key like [`push_key`], for a server that is known to expect these trailers.
 pub fn push_key_with(
     out: &mut Vec<u8>,
     key: &[u8],
-    value: &Value,
-    expires_at: Option<UnixMillis>,
+    Entry { value, expires_at, is_blessed }: &Entry,
     trailers: Trailers,
 ) -> u16 {
     if let Some(at) = expires_at {
         out.push(EXPIRY_MILLIS);
         out.extend_from_slice(&at.0.to_le_bytes());
     }
+    out.extend(is_blessed.then_some(BLESSED));
     let form = write::form(value, trailers);
     out.push(form.kind);
     push_string(out, key);
     write::value(value, form, out);
-    form.version
+    if *is_blessed { form.version.max(write::VERSION_17) } else { form.version }
 }
 
 /// Appends a function library's source text to `out`, as an item of an RDB file. Returns the lowest RDB

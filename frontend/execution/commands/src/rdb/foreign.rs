@@ -15,8 +15,8 @@ pub enum Foreign {
     Module(String),
     #[error("it is {0}, a type that Tercet does not have")]
     Type(&'static str),
-    /// A set of Redis 8.12 or Dragonfly, or a set or sorted set of KeyDB. Without their expiries, its members would stay for good.
-    #[error("some of its members expire, which in Tercet only the fields of a hash can")]
+    /// A sorted set of KeyDB. Without their expiries, its members would stay for good.
+    #[error("some of its members expire, which in Tercet only those of a hash or a set can")]
     ExpiringMembers,
 }
 

@@ -34,7 +34,7 @@ pub(super) fn value(kind: u8, input: &mut Reader<'_>) -> Result<Result<Value, Fo
     let (skipped, name) = match kind {
         DRAGONFLY_JSON => return Ok(Ok(Value::Json(json::of_text(&input.blob()?, input.item_max())?))),
         DRAGONFLY_EXPIRING_HASH => return Ok(Ok(Value::Hash(expiring_hash(input)?))),
-        DRAGONFLY_EXPIRING_SET => return expiring_set(input),
+        DRAGONFLY_EXPIRING_SET => return Ok(Ok(Value::Set(expiring_set(input)?))),
         DRAGONFLY_BLOOM | DRAGONFLY_CHUNKED_BLOOM => (skip_bloom(kind, input), "a Bloom filter of Dragonfly"),
         DRAGONFLY_COUNT_MIN => (skip_count_min(input), "a count-min sketch"),
         DRAGONFLY_TOP_K => (skip_top_k(input), "a top-k sketch"),
@@ -60,16 +60,14 @@ fn expiring_hash(input: &mut Reader<'_>) -> Result<Hash, RestoreError> {
     Ok(hash)
 }
 
-/// Reads a set whose members may expire. Dragonfly keeps this type after the last such member is gone.
-fn expiring_set(input: &mut Reader<'_>) -> Result<Result<Value, Foreign>, RestoreError> {
-    let (mut set, mut has_expiry) = (Set::default(), false);
+fn expiring_set(input: &mut Reader<'_>) -> Result<Set, RestoreError> {
+    let mut set = Set::default();
     for _ in 0..input.number()? {
-        if !set.insert(input.element()?) {
+        if !set.insert_until(input.element()?, expiry(input)?) {
             return Err(RestoreError::Format);
         }
-        has_expiry |= expiry(input)?.is_some();
     }
-    Ok(if has_expiry { Err(Foreign::ExpiringMembers) } else { Ok(Value::Set(set)) })
+    Ok(set)
 }
 
 fn skip_bytes(input: &mut Reader<'_>, len: u64) -> Result<(), RestoreError> {

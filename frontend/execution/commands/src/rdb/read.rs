@@ -93,7 +93,7 @@ pub(super) fn value(
             return foreign::skip_bitmap(input).map(|()| Err(Foreign::Type("a compressed bitmap")));
         }
         kind::SET_LISTPACK_EX | kind::SET_METADATA if version >= VERSION_BITMAPS => {
-            return expiring_set(kind, input);
+            Value::Set(expiring_set(kind, input)?)
         }
         _ if templates::has_kind(kind, version) => Value::Hash(templates::hash(kind, templates, input)?),
         _ => return forks::value(kind, input),
@@ -191,22 +191,29 @@ fn set(members: Vec<Bytes>) -> Result<Set, RestoreError> {
 }
 
 /// Reads a set whose members may expire. Both forms begin with the earliest expiry, and give 0 for a member that has
-/// none. Redis keeps the packed form after the last expiry is gone, and such a set is an ordinary one.
-fn expiring_set(kind: u8, input: &mut Reader<'_>) -> Result<Result<Value, Foreign>, RestoreError> {
-    let _earliest = input.bytes.integer::<8>()?;
-    let (mut members, mut has_expiry) = (Vec::new(), false);
+/// none.
+fn expiring_set(kind: u8, input: &mut Reader<'_>) -> Result<Set, RestoreError> {
+    let (earliest, mut set) = (input.bytes.integer::<8>()?, Set::default());
+    let mut add = |member, expires_at| set.insert_until(member, expires_at).ok_or(RestoreError::Format);
     if kind == kind::SET_LISTPACK_EX {
         for [member, expires_at] in grouped(&packed(kind, input)?)? {
-            has_expiry |= parse_i64(expires_at).ok_or(RestoreError::Format)? != 0;
-            members.push(member.clone());
+            let at = parse_i64(expires_at).filter(|at| *at >= 0).ok_or(RestoreError::Format)?;
+            add(member.clone(), (at > 0).then_some(UnixMillis(at)))?;
         }
     } else {
         for _ in 0..input.number()? {
-            has_expiry |= input.number()? != 0;
-            members.push(input.element()?);
+            let expires_at = expiry_after(earliest, input)?;
+            add(input.element()?, expires_at)?;
         }
     }
-    Ok(if has_expiry { Err(Foreign::ExpiringMembers) } else { Ok(Value::Set(set(members)?)) })
+    Ok(set)
+}
+
+/// Reads the expiry of a field or a member, which is stored as its distance from the `earliest` one plus one, or as 0 if
+/// there is none.
+fn expiry_after(earliest: i64, input: &mut Reader<'_>) -> Result<Option<UnixMillis>, RestoreError> {
+    let Some(distance) = input.number()?.checked_sub(1) else { return Ok(None) };
+    earliest.checked_add_unsigned(distance).map(|at| Some(UnixMillis(at))).ok_or(RestoreError::Format)
 }
 
 fn sorted_set(items: Vec<Bytes>) -> Result<SortedSet, RestoreError> {
@@ -249,18 +256,11 @@ fn hash(items: Vec<Bytes>) -> Result<Hash, RestoreError> {
     Ok(hash)
 }
 
-/// Reads a hash whose fields may expire. Each field stores its distance from the `earliest` expiry plus one,
-/// or 0 if it does not expire.
+/// Reads a hash whose fields may expire.
 fn plain_expiring_hash(earliest: i64, input: &mut Reader<'_>) -> Result<Hash, RestoreError> {
     let mut hash = Hash::default();
     for _ in 0..input.number()? {
-        let expires_at = match input.number()?.checked_sub(1) {
-            None => None,
-            Some(distance) => {
-                let at = earliest.checked_add_unsigned(distance).ok_or(RestoreError::Format)?;
-                Some(UnixMillis(at))
-            }
-        };
+        let expires_at = expiry_after(earliest, input)?;
         let (name, value) = (input.element()?, input.element()?);
         once(hash.insert(name, Field { value, expires_at }, BEFORE_ALL))?;
     }

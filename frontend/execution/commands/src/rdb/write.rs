@@ -1,17 +1,18 @@
 //! Encodes values for RDB, each in the plainest encoding that can hold it.
 
-use tercet_common::Value;
 use tercet_common::value::Hash;
+use tercet_common::{UnixMillis, Value};
 
 use super::codec::{push_number, push_string};
 use super::{BEFORE_ALL, Trailers, bloom, json, kind, stream};
 
-/// The RDB version of Redis 5. The constants that follow are those of Redis 7.0, 7.4, 8.6 and 8.8.
+/// The RDB version of Redis 5. The constants that follow are those of Redis 7.0, 7.4, 8.6, 8.8 and 8.12.
 pub(super) const VERSION_9: u16 = 9;
 const VERSION_10: u16 = 10;
 const VERSION_12: u16 = 12;
 const VERSION_13: u16 = 13;
 const VERSION_14: u16 = 14;
+pub(super) const VERSION_17: u16 = 17;
 
 /// The way in which one value is written.
 #[derive(Clone, Copy)]
@@ -26,6 +27,7 @@ pub(super) fn form(value: &Value, trailers: Trailers) -> Form {
     let (kind, version) = match value {
         Value::String(_) | Value::Rope(_) => (kind::STRING, VERSION_9),
         Value::List(_) => (kind::LIST, VERSION_9),
+        Value::Set(set) if set.has_expiries() => (kind::SET_METADATA, VERSION_17),
         Value::Set(_) => (kind::SET, VERSION_9),
         Value::SortedSet(_) => (kind::ZSET_2, VERSION_9),
         Value::Hash(hash) if hash.next_expiry().is_some() => (kind::HASH_METADATA, VERSION_12),
@@ -51,8 +53,11 @@ pub(super) fn value(value: &Value, form: Form, out: &mut Vec<u8>) {
             list.iter().for_each(|item| push_string(out, &item));
         }
         Value::Set(set) => {
-            push_number(out, set.len() as u64);
-            set.iter().for_each(|member| push_string(out, &member));
+            let earliest = push_head(out, set.next_expiry(), set.len());
+            for (member, expires_at) in set.with_expiries() {
+                push_expiry(out, earliest, expires_at);
+                push_string(out, &member);
+            }
         }
         Value::SortedSet(set) => {
             push_number(out, set.len() as u64);
@@ -69,17 +74,30 @@ pub(super) fn value(value: &Value, form: Form, out: &mut Vec<u8>) {
 }
 
 fn push_hash(out: &mut Vec<u8>, hash: &Hash) {
-    let earliest = hash.next_expiry();
-    if let Some(at) = earliest {
-        out.extend_from_slice(&at.0.to_le_bytes());
-    }
-    push_number(out, hash.len(BEFORE_ALL) as u64);
+    let earliest = push_head(out, hash.next_expiry(), hash.len(BEFORE_ALL));
     for (name, field) in hash.iter(BEFORE_ALL) {
-        if let Some(earliest) = earliest {
-            let distance = field.expires_at.map_or(0, |at| at.0.abs_diff(earliest.0).saturating_add(1));
-            push_number(out, distance);
-        }
+        push_expiry(out, earliest, field.expires_at);
         push_string(out, &name);
         push_string(out, &field.value);
+    }
+}
+
+/// Limits an element's expiry to the times that Redis can load. It refuses a whole file for any other.
+fn loadable(at: UnixMillis) -> UnixMillis {
+    UnixMillis(at.0.clamp(0, (1 << 48) - 1))
+}
+
+/// Begins a hash or a set with the `earliest` expiry of its elements, if any, and their number. Returns that expiry.
+fn push_head(out: &mut Vec<u8>, earliest: Option<UnixMillis>, len: usize) -> Option<UnixMillis> {
+    let earliest = earliest.map(loadable);
+    out.extend(earliest.iter().flat_map(|at| at.0.to_le_bytes()));
+    push_number(out, len as u64);
+    earliest
+}
+
+/// Appends the expiry of an element, unless no element of its collection has one.
+fn push_expiry(out: &mut Vec<u8>, earliest: Option<UnixMillis>, expires_at: Option<UnixMillis>) {
+    if let Some(earliest) = earliest {
+        push_number(out, expires_at.map_or(0, |at| loadable(at).0.abs_diff(earliest.0).saturating_add(1)));
     }
 }

@@ -148,9 +148,28 @@ fn store(mut args: Args, operation: Operation, event: &'static str) -> Result<Ca
     let destination = KeyUse::overwrite(args.next_key()?);
     let read = args.rest_as_keys()?.into_iter().map(KeyUse::read);
     Ok(Call::new([destination].into_iter().chain(read), move |view| {
-        let combined = Set::from_iter(combined(sources(view, 1..view.places().end)?, operation));
+        let sources = sources(view, 1..view.places().end)?;
+        let mut combined = Set::from_iter(combined(sources.clone(), operation));
+        inherit_expiries(&mut combined, &sources, operation);
         Ok(view.store_result(0, combined.len(), Value::Set(combined), Event::set(event)))
     }))
+}
+
+/// Gives the members of a result the expiries that they have in its sources. As in Redis, a union takes the latest and
+/// an intersection the earliest, and a source in which a member has none does not count.
+fn inherit_expiries(result: &mut Set, sources: &[Source<'_>], operation: Operation) {
+    let timed = Vec::from_iter(sources.iter().filter_map(|source| match source {
+        Source::Plain(set) if set.stored().has_expiries() => Some(*set),
+        _ => None,
+    }));
+    if timed.is_empty() {
+        return;
+    }
+    for member in result.clone().iter() {
+        let times = timed.iter().filter_map(|set| set.expiry(&member).flatten());
+        let expires_at = if matches!(operation, Operation::Union) { times.max() } else { times.min() };
+        result.insert_until(member, expires_at);
+    }
 }
 
 /// Returns the sets at the view's keys `places`.

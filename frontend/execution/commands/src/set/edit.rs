@@ -1,6 +1,7 @@
 //! The commands SADD, SREM and SMOVE.
 
 use super::ROW;
+
 use crate::{
     Args, Call, Command, CommandError, Event, Flag, KeyFlags, KeySpec, KeyUse, Keys, Reply, Syntax, Tips,
 };
@@ -83,13 +84,19 @@ fn smove(mut args: Args) -> Result<Call, CommandError> {
             return Ok(Reply::Integer(0));
         }
         view.set_of(1)?;
-        let is_moved = view.set_of_mut(0)?.remove(&member);
-        if is_moved {
-            view.notify(0, Event::set("srem"));
-            let is_added = view.set_of_mut(1)?.insert(member.clone());
-            view.notify_if(is_added, 1, Event::set("sadd"));
-        }
-        Ok(Reply::boolean_integer(is_moved))
+        let Some(expires_at) = view.set_of(0)?.and_then(|set| set.expiry(&member)) else {
+            return Ok(Reply::Integer(0));
+        };
+        view.set_of_mut(0)?.remove(&member);
+        view.notify(0, Event::set("srem"));
+        // The member brings its expiry along, even if the destination has it with another.
+        let destination = view.set_of_mut(1)?;
+        let had_expiry = destination.has_expiries() && destination.expiry(&member).flatten().is_some();
+        let is_added = destination.insert_until(member.clone(), expires_at);
+        view.notify_if(is_added, 1, Event::set("sadd"));
+        let event = Event::set(if expires_at.is_some() { "sexpire" } else { "spersist" });
+        view.notify_if(had_expiry || expires_at.is_some(), 1, event);
+        Ok(Reply::Integer(1))
     }))
 }
 

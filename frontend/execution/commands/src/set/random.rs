@@ -1,7 +1,7 @@
 //! The commands SPOP and SRANDMEMBER.
 
 use bytes::Bytes;
-use tercet_common::value::Set;
+use tercet_common::value::LiveSet;
 
 use super::ROW;
 use crate::draw::{draw, next_count, places};
@@ -87,7 +87,7 @@ fn srandmember(mut args: Args) -> Result<Call, CommandError> {
     args.finish()?;
     let count = count?;
     Ok(Call::read(key, move |view| {
-        let Some(set) = view.set_of(0)?.cloned() else { return Ok(Reply::Array(Vec::new())) };
+        let Some(set) = view.set_of(0)?.map(LiveSet::to_set) else { return Ok(Reply::Array(Vec::new())) };
         if usize::try_from(count).is_ok_and(|count| count >= set.len()) {
             return Ok(Reply::array(set.iter().map(Reply::Bulk)));
         }
@@ -97,9 +97,8 @@ fn srandmember(mut args: Args) -> Result<Call, CommandError> {
 }
 
 fn one(view: &mut View<'_>) -> Result<Option<Bytes>, CommandError> {
-    let len = view.set_of(0)?.map_or(0, Set::len);
-    let place = view.random.below(len);
-    Ok(view.set_of(0)?.and_then(|set| set.at(place)))
+    let Some(set) = view.set_of(0)?.map(LiveSet::to_set) else { return Ok(None) };
+    Ok(set.at(view.random.below(set.len())))
 }
 
 #[cfg(test)]

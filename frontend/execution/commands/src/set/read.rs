@@ -1,6 +1,6 @@
 //! The commands SCARD, SISMEMBER, SMISMEMBER and SMEMBERS.
 
-use tercet_common::value::Set;
+use tercet_common::value::LiveSet;
 
 use super::ROW;
 use crate::{Args, Call, Command, CommandError, Flag, KeyFlags, KeySpec, Keys, Reply, Syntax, Tips};
@@ -56,7 +56,7 @@ pub(super) static SMEMBERS: Command = Command {
 };
 
 fn scard(mut args: Args) -> Result<Call, CommandError> {
-    Ok(Call::read(args.next_key()?, |view| Ok(Reply::length(view.set_of(0)?.map_or(0, Set::len)))))
+    Ok(Call::read(args.next_key()?, |view| Ok(Reply::length(view.set_of(0)?.map_or(0, LiveSet::len)))))
 }
 
 fn sismember(mut args: Args) -> Result<Call, CommandError> {
@@ -70,7 +70,7 @@ fn smismember(mut args: Args) -> Result<Call, CommandError> {
     let key = args.next_key()?;
     let members = args.rest();
     Ok(Call::read(key, move |view| {
-        let set = view.set_of(0)?.inspect(|set| set.prefetch(&members));
+        let set = view.set_of(0)?.inspect(|set| set.stored().prefetch(&members));
         let is_member = |member: &[u8]| set.is_some_and(|set| set.contains(member));
         Ok(Reply::array(members.iter().map(|member| Reply::boolean_integer(is_member(member)))))
     }))
@@ -78,7 +78,7 @@ fn smismember(mut args: Args) -> Result<Call, CommandError> {
 
 fn smembers(mut args: Args) -> Result<Call, CommandError> {
     Ok(Call::read(args.next_key()?, |view| {
-        let members = view.set_of(0)?.into_iter().flat_map(Set::iter);
+        let members = view.set_of(0)?.into_iter().flat_map(LiveSet::iter);
         Ok(Reply::Set(members.map(Reply::Bulk).collect()))
     }))
 }

@@ -29,7 +29,7 @@ fn sscan(mut args: Args) -> Result<Call, CommandError> {
     Ok(Call::read(key, move |view| {
         let Some(set) = view.set_of(0)? else { return Ok(page(0, Vec::new())) };
         let options = options.clone()?;
-        let is_compact = view.server.encoding_limits().is_compact_set(set);
+        let is_compact = view.server.encoding_limits().is_compact_set(set.stored());
         let (members, next) = set.scan(Scan { cursor, count: options.count, is_compact });
         let wanted = members.into_iter().filter(|member| options.wants(member));
         Ok(page(next, wanted.map(Reply::Bulk).collect()))

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use tercet_common::Value;
-use tercet_common::value::{Score, Set, SortedSet};
+use tercet_common::value::{LiveSet, Score, SortedSet};
 
 use crate::{CommandError, View};
 
@@ -11,7 +11,7 @@ use crate::{CommandError, View};
 #[derive(Clone, Copy)]
 pub(crate) enum Source<'a> {
     Missing,
-    Plain(&'a Set),
+    Plain(LiveSet<'a>),
     Sorted(&'a SortedSet),
 }
 
@@ -19,7 +19,7 @@ impl<'a> Source<'a> {
     pub(crate) fn of(view: &'a View<'_>, at: usize) -> Result<Self, CommandError> {
         match view.entry(at).map(|entry| &entry.value) {
             None => Ok(Self::Missing),
-            Some(Value::Set(set)) => Ok(Self::Plain(set)),
+            Some(Value::Set(set)) => Ok(Self::Plain(set.as_of(view.now()))),
             Some(Value::SortedSet(set)) => Ok(Self::Sorted(set)),
             Some(_) => Err(CommandError::WRONG_TYPE),
         }

@@ -37,7 +37,7 @@ fn store_of(values: impl Iterator<Item = Value>) -> (Store, String) {
     let (mut store, mut names) = (Store::default(), Vec::new());
     store.keeps_edits = true;
     for (nth, value) in values.enumerate() {
-        store.entries.insert(key(nth.to_string()), Entry { value, expires_at: None });
+        store.entries.insert(key(nth.to_string()), Entry { value, expires_at: None, is_blessed: false });
         names.push(nth.to_string());
     }
     (store, names.join(" "))

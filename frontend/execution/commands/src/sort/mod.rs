@@ -7,8 +7,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use hashbrown::HashSet;
-use tercet_common::Value;
 use tercet_common::value::List;
+use tercet_common::{UnixMillis, Value};
 
 use self::order::Order;
 use self::pattern::Pattern;
@@ -165,10 +165,10 @@ impl Options {
             Value::Set(_) if self.is_stored || self.is_from_script => self.order.as_ref().or(Some(&BY_NAME)),
             _ => self.order.as_ref(),
         };
-        let Some(order) = order else { return self.unsorted(value) };
+        let Some(order) = order else { return self.unsorted(value, view.now()) };
         let items: Vec<Bytes> = match value {
             Value::List(list) => list.range(0..list.len()).collect(),
-            Value::Set(set) => set.iter().collect(),
+            Value::Set(set) => set.as_of(view.now()).iter().collect(),
             Value::SortedSet(set) => set.iter().map(|(member, _)| member.clone()).collect(),
             _ => return Err(CommandError::WRONG_TYPE),
         };
@@ -182,7 +182,7 @@ impl Options {
 
     /// Returns the items that LIMIT selects from `value` when SORT does no sorting. They keep the
     /// collection's own order, which DESC reverses for a list or sorted set.
-    fn unsorted(&self, value: &Value) -> Result<Vec<Bytes>, CommandError> {
+    fn unsorted(&self, value: &Value, now: UnixMillis) -> Result<Vec<Bytes>, CommandError> {
         let stretch = |len: usize| match self.window(len) {
             window if self.descending => len - window.end..len - window.start,
             window => window,
@@ -194,6 +194,7 @@ impl Options {
             }
             // A set has no order that DESC could reverse.
             Value::Set(set) => {
+                let set = set.as_of(now);
                 let window = self.window(set.len());
                 return Ok(set.iter().skip(window.start).take(window.len()).collect());
             }

@@ -11,6 +11,7 @@ mod range;
 mod remove;
 mod scan;
 mod score;
+mod zmove;
 
 use tercet_common::Value;
 use tercet_common::value::{Score, SortedSet};
@@ -43,6 +44,9 @@ pub static COMMANDS: &[&Command] = &[
     &pop::ZPOPMIN,
     &pop::ZPOPMAX,
     &pop::ZMPOP,
+    &zmove::ZMOVE,
+    &zmove::ZMOVEMEMBER,
+    &zmove::BZMOVE,
     &blocking::BZPOPMIN,
     &blocking::BZPOPMAX,
     &blocking::BZMPOP,

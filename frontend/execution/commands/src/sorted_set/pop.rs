@@ -60,15 +60,15 @@ pub(super) enum End {
 }
 
 impl End {
-    fn event(self) -> Event {
+    pub(super) fn event(self) -> Event {
         Event::sorted_set(if self == Self::Lowest { "zpopmin" } else { "zpopmax" })
     }
 }
 
 /// Members with their scores, as they were popped.
-type Popped = Vec<(Bytes, Score)>;
+pub(super) type Popped = Vec<(Bytes, Score)>;
 
-fn pop_from(set: &mut SortedSet, end: End, count: usize) -> Popped {
+pub(super) fn pop_from(set: &mut SortedSet, end: End, count: usize) -> Popped {
     let count = count.min(set.len());
     let ranks = if end == End::Lowest { 0..count } else { set.len() - count..set.len() };
     let mut popped: Popped = set.range(ranks.clone()).collect();

@@ -93,7 +93,13 @@ impl<R: Copy> Spec<R> {
     /// Returns a copy of this row and its subcommands in which each `run` is converted by the given function.
     /// The copy is leaked, so it lives as long as the process.
     pub fn map<S>(&self, run: fn(R) -> S) -> &'static Spec<S> {
-        let subcommands: Vec<_> = self.subcommands.iter().map(|row| row.map(run)).collect();
+        self.map_adding(run, &[])
+    }
+
+    /// Like [`Self::map`], for a container that gets these further subcommands.
+    pub fn map_adding<S>(&self, run: fn(R) -> S, further: &[&'static Spec<S>]) -> &'static Spec<S> {
+        let own = self.subcommands.iter().map(|row| row.map(run));
+        let subcommands: Vec<_> = own.chain(further.iter().copied()).collect();
         Box::leak(Box::new(Spec {
             name: self.name,
             arity: self.arity,

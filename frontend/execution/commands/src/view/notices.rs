@@ -73,7 +73,7 @@ impl<'a> View<'a> {
     pub(crate) fn store_result(&mut self, at: usize, len: usize, value: Value, event: Event) -> Reply {
         match len {
             0 => self.delete(at),
-            _ => self.set(at, Entry { value, expires_at: None }),
+            _ => self.set(at, Entry { value, expires_at: None, is_blessed: false }),
         }
         self.notify_stored(at, event);
         Reply::length(len)
@@ -104,18 +104,23 @@ impl<'a> View<'a> {
 
     pub(crate) fn report_field_expiries(&self) {
         for slot in &*self.slots {
-            if let Some(Entry { value: Value::Hash(hash), .. }) = &slot.entry
-                && let Some(at) = hash.next_expiry()
+            if let Some(Entry { value, .. }) = &slot.entry
+                && let Some(at) = value.next_expiry()
             {
-                self.server.fields_expire(&slot.key, at, hash.end());
+                // Elements that have expired cost every later command some work, so they are not left until the last one goes.
+                let last = if at.is_over(self.now) { Some(at) } else { value.end() };
+                self.server.fields_expire(&slot.key, at, last);
             }
         }
     }
 
-    /// Whether the key holds a hash with fields that have expired but are still stored.
-    pub(crate) fn has_expired_fields(&self, at: usize) -> bool {
-        let Some(Entry { value: Value::Hash(hash), .. }) = &self.slot(at).entry else { return false };
-        hash.next_expiry().is_some_and(|at| at.is_over(self.now))
+    /// Whether the key holds a hash or a set with elements that have expired but are still stored.
+    pub(crate) fn has_expired_elements(&self, at: usize) -> bool {
+        self.slot(at)
+            .entry
+            .as_ref()
+            .and_then(|entry| entry.value.next_expiry())
+            .is_some_and(|at| at.is_over(self.now))
     }
 
     /// Returns the notices that the command has recorded, in order.

@@ -190,8 +190,8 @@ fn eligible(policy: EvictionPolicy, count: &KeyCount) -> u64 {
     }
 }
 
-/// Lists a page of the keys that the policy allows to evict, and returns it with the position at which the
-/// next page begins.
+/// Lists a page of the keys that the policy allows to evict and that are not blessed, and returns it with the
+/// position at which the next page begins.
 async fn page(
     coordinator: &Coordinator,
     policy: EvictionPolicy,
@@ -208,7 +208,11 @@ async fn page(
         let page =
             coordinator.scan(from, ScanFilter { limit, with_data: false, expired_by, databases }).await?;
         return Ok((
-            page.rows.into_iter().map(|row| (row.key, row.content.expires_at())).collect(),
+            page.rows
+                .into_iter()
+                .filter(|row| !row.content.is_blessed())
+                .map(|row| (row.key, row.content.expires_at()))
+                .collect(),
             page.next,
         ));
     }
@@ -216,7 +220,11 @@ async fn page(
         true => coordinator.keys(from, limit, KeyFilter { database, ..KeyFilter::default() }).await?,
         false => coordinator.engine().some_keys(from, limit, database).await?,
     };
-    let keys = page.keys.into_iter().map(|listed| (listed.key, listed.expires_at));
+    let keys = page
+        .keys
+        .into_iter()
+        .filter(|listed| !listed.is_blessed)
+        .map(|listed| (listed.key, listed.expires_at));
     let is_volatile = matches!(policy, EvictionPolicy::Volatile(_));
     Ok((keys.filter(|(_, expires_at)| !is_volatile || expires_at.is_some()).collect(), page.next))
 }

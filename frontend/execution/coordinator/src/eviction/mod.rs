@@ -271,6 +271,7 @@ async fn evict(
         let hub = announcement.hub();
         let is_due = |row: &&Row| {
             left.load(Ordering::Relaxed) > 0
+                && !row.content.is_blessed()
                 && hub.size_limit().is_current(settings)
                 && victim.is_still_due(hub, settings.policy, row.content.expires_at(), now)
         };

@@ -152,7 +152,8 @@ pub async fn serve_read(shards: Option<Arc<Shards>>, request: ReadRequest) -> Re
             let is_ambiguous = data_type == DataType::String && request.small_bytes_max > 0;
             let data_type = if is_ambiguous { DataType::PagedString } else { data_type };
             let content =
-                Content::Value { data_type, data: Default::default(), expires_at: row.content.expires_at() };
+                Content::Value { data_type, data: Default::default(), expires_at: None, is_blessed: false }
+                    .in_place_of(&row.content);
             Row { content, ..Row::clone(&row) }
         }
         _ => Arc::unwrap_or_clone(loaded(row, headroom).await.map_err(failed)?),

@@ -279,7 +279,7 @@ async fn a_snapshot_holds_no_value_of_a_later_page_while_it_waits_for_memory() {
     let keys = [0, 16, 32, 48].map(key);
     for cold in keys.clone() {
         let (inner, body) = (MemoryEngine::new(), Body::new(BodyId::new(Incarnation(1), 1), LEN as u64));
-        let large = Content::Large { data_type: DataType::String, body, expires_at: None };
+        let large = Content::Large { data_type: DataType::String, body, expires_at: None, is_blessed: false };
         keys.iter().for_each(|key| inner.put_late(key.clone(), large.clone()));
         let operations = Arc::new(FetchedByOthers { inner: inner.clone(), cold, bytes: vec![0; LEN].into() });
         let coordinator = Coordinator::new(Engine { operations, ..inner.into() });

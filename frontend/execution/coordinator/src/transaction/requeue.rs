@@ -144,7 +144,7 @@ mod tests {
                 let body = Body::new(BodyId::new(Incarnation(1), 1), 2_000_000);
                 short.inner.put_late(
                     key.clone(),
-                    Content::Large { data_type: DataType::String, body, expires_at: None },
+                    Content::Large { data_type: DataType::String, body, expires_at: None, is_blessed: false },
                 );
             }
             let (mut begun, waits) = (coordinator.begin(keys.clone()).boxed(), refusals.min(ATTEMPTS_MAX));

@@ -238,3 +238,35 @@ async fn a_script_that_only_deletes_does_not_wait_for_a_vacuum_of_a_full_databas
     let refusal = client.answer(r#"EVAL "return redis.call('set', KEYS[1], 1)" 1 lock"#).await;
     assert!(refusal.starts_with("-OOM"), "{refusal}");
 }
+
+#[tokio::test]
+async fn blessed_keys_are_never_evicted_and_refuse_writes_when_only_they_are_left() {
+    for (policy, options) in [("allkeys-lru", ""), ("allkeys-random", ""), ("volatile-ttl", "EX 1000")] {
+        let server = server();
+        let mut client = server.connect();
+        fill(&mut client, 'a', 0..10, options).await;
+        each(&mut client, "BLESS SET KEY NO-EVICT", 'a', 0..10).await;
+        fill(&mut client, 'a', 0..10, options).await;
+        fill(&mut client, 'b', 0..10, options).await;
+        limit(&server, &mut client, policy, 5).await;
+        assert_eq!((count(&mut client, 'a').await, count(&mut client, 'b').await), (10, 0), "{policy}");
+        client.play(&format!("SET k v => {OOM}")).await;
+        each(&mut client, "BLESS CLEAR KEY NO-EVICT", 'a', 0..10).await;
+        limit(&server, &mut client, policy, 4).await;
+        assert!(count(&mut client, 'a').await <= 4, "{policy}");
+    }
+}
+
+#[tokio::test]
+async fn bless_scan_in_a_transaction_follows_its_changes() {
+    let server = server();
+    let script = r#"MSET a 1 b 2 => OK
+        BLESS SET a NO-EVICT => 1
+        MULTI => OK
+        SET plain 1 => QUEUED
+        BLESS CLEAR a NO-EVICT => QUEUED
+        BLESS SET b NO-EVICT => QUEUED
+        BLESS SCAN 0 NO-EVICT => QUEUED
+        EXEC => [OK 1 1 [0 [b]]]"#;
+    server.connect().play(script).await;
+}

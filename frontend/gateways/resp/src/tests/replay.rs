@@ -28,7 +28,7 @@ const COMMANDS: [&str; 6] = [
 /// Runs `command` on the key `k`, which holds the collection `before`. Returns the new collection, or `None`
 /// if the command fails or writes none.
 fn run(before: Option<&Open>, command: &str) -> Option<Open> {
-    let entry = before.map(|open| Entry { value: open.value().clone(), expires_at: None });
+    let entry = before.map(|open| Entry { value: open.value().clone(), expires_at: None, is_blessed: false });
     let mut slots = [Slot::whole(Key::new(Database::ZERO, "k").unwrap(), entry)];
     let words: Vec<Bytes> = command.split_whitespace().map(|word| word.to_owned().into()).collect();
     let entry = TABLE.resolve(&words).unwrap();

@@ -274,8 +274,9 @@ impl<'a> ShardRunner<'a> {
     /// Runs one page of SCAN on the shard that its cursor names. After a shard's last page, the returned
     /// cursor leads to the next shard.
     async fn scan(&mut self, words: Words) -> Result<Reply, Problem> {
-        let (mut reply, shard) =
-            self.at(Some(scan::partition_of(&words[1]).unwrap_or(PartitionId::MAX)), words).await?;
+        // The cursor of BLESS SCAN comes after two words.
+        let partition = words.iter().skip(1).take(2).find_map(|word| scan::partition_of(word));
+        let (mut reply, shard) = self.at(Some(partition.unwrap_or(PartitionId::MAX)), words).await?;
         if let (Reply::Array(page), Some(next)) = (&mut reply, after(&shard))
             && let Some(cursor) = page.first_mut().filter(|cursor| **cursor == Reply::bulk("0"))
         {

@@ -19,7 +19,7 @@ pub(super) enum Done {
 impl Done {
     pub(super) fn to_reply(&self) -> Reply {
         match self {
-            Self::Found(Item { entry: Entry { value, expires_at }, media_type, .. }) => Reply::array([
+            Self::Found(Item { entry: Entry { value, expires_at, .. }, media_type, .. }) => Reply::array([
                 Reply::Integer(value.data_type().code().into()),
                 Reply::Bulk(value.encode()),
                 expires_at.map_or(Reply::Null, |at| Reply::Integer(at.0)),
@@ -41,7 +41,11 @@ impl Done {
                 let expires_at = if let Reply::Integer(at) = expiry { Some(UnixMillis(*at)) } else { None };
                 let media_type =
                     if let Reply::Simple(name) = media_type { Some(name.to_string()) } else { None };
-                Self::Found(Item { entry: Entry { value, expires_at }, media_type, version: None })
+                Self::Found(Item {
+                    entry: Entry { value, expires_at, is_blessed: false },
+                    media_type,
+                    version: None,
+                })
             }
             [Reply::Boolean(false), Reply::Simple(tag)] => Self::Created(tag.to_string()),
             [Reply::Boolean(true), Reply::Simple(tag)] => Self::Replaced(tag.to_string()),

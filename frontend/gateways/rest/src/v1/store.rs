@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use tercet_commands::{Args, Call, CommandError, Entry, Part, Reply};
-use tercet_common::{Key, Row, UnixMillis, Value};
+use tercet_common::{Key, Row, UnixMillis};
 use tercet_coordinator::receipts::CommandId;
 use tercet_coordinator::{Coordinator, OpError, check_loadable};
 use tercet_runner::atomic::{self, Keys};
@@ -180,10 +180,19 @@ impl Operation {
     }
 
     fn apply(&mut self, draft: &mut Draft) -> Result<Done, CommandError> {
-        let exists = Call::update(self.key.clone(), |view| Ok(Reply::Boolean(view.exists(0))));
-        let existed = draft.run(&mut exists.seeing(Part::Outline))? == Reply::Boolean(true);
+        let look = Call::update(self.key.clone(), |view| {
+            Ok(if view.exists(0) { Reply::Boolean(view.is_blessed(0)) } else { Reply::Null })
+        });
+        let before = draft.run(&mut look.seeing(Part::Outline))?;
+        let existed = before != Reply::Null;
         for call in self.calls.iter_mut().chain(&mut self.record_call) {
             draft.run(call)?;
+        }
+        // A PUT replaces the value as SET does, although a collection is deleted on the way.
+        if before == Reply::Boolean(true) && matches!(self.action, Action::Put { .. }) {
+            draft.run(&mut Call::update(self.key.clone(), |view| {
+                Ok(Reply::Boolean(view.set_blessed(0, true)))
+            }))?;
         }
         let done = match &self.action {
             Action::Get => self.item(draft)?.map(Done::Found),
@@ -299,7 +308,7 @@ pub(super) async fn one(
                 let entry = if is_paged { app.coordinator.load_whole(len, load).await? } else { load() };
                 let Some(entry) = entry? else { return Ok(Done::Absent) };
                 let media_type = media_types::of(&entry.value, rows::entry(record.as_deref())?);
-                let is_timed = matches!(&entry.value, Value::Hash(hash) if hash.next_expiry().is_some());
+                let is_timed = entry.value.next_expiry().is_some();
                 return Ok(Done::Found(Item { entry, media_type, version: version.filter(|_| !is_timed) }));
             }
         }

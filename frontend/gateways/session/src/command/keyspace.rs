@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use tercet_commands::DatabaseOperation::{self, Count, Flush, FlushAll, List, Page, Sample, Swap};
+use tercet_commands::generic::bless::NO_EVICT;
 use tercet_commands::glob::glob_match;
 use tercet_commands::{Args, Call, CommandError, KeyUse, Reply};
 use tercet_common::{Database, Databases, Key, UnixMillis};
@@ -62,6 +63,13 @@ impl Keyspace<'_> {
             (Page, Reply::Array(page)) => {
                 if let ([_, Reply::Array(keys)], [cursor, options @ ..]) = (&mut page[..], args) {
                     self.correct_page(keys, cursor == "0", options);
+                    // BLESS SCAN has this flag where SCAN has its options.
+                    if options.first().is_some_and(|flag| flag.eq_ignore_ascii_case(NO_EVICT.as_bytes())) {
+                        let is_blessed = |name: &Reply| {
+                            self.key(name).is_some_and(|key| self.scope.draft().is_left_blessed(&key))
+                        };
+                        keys.retain(|name| !self.is_changed(name) || is_blessed(name));
+                    }
                 }
             }
             (Sample, key) if *key == Reply::Null || self.is_changed(key) => {

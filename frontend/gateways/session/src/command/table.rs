@@ -2,7 +2,8 @@
 
 use std::sync::LazyLock;
 
-use tercet_commands::GROUPS;
+use tercet_commands::generic::bless::BLESS;
+use tercet_commands::{Call, Category, Command, GROUPS};
 pub use tercet_table::{CommandTable, Entry, Run};
 
 use super::{
@@ -21,6 +22,17 @@ static ROWS: [&[&Spec]; 7] = [
     transaction::COMMANDS,
 ];
 
+/// The HELP of BLESS. Only the table knows all its subcommands, since SCAN is added here.
+static BLESS_HELP: Spec = Spec {
+    categories: &[Category::Keyspace],
+    group: "generic",
+    since: "8.12.0",
+    run: Some(Handler::Call(|_| {
+        Ok(Call::new([], |_| Ok(TABLE.find(b"bless").expect("it has a row").spec.help())))
+    })),
+    ..Spec::HELP
+};
+
 /// The table of all commands, built on first use from the rows of this crate and of
 /// `tercet_commands`.
 pub static TABLE: LazyLock<CommandTable> = LazyLock::new(|| {
@@ -31,7 +43,11 @@ pub static TABLE: LazyLock<CommandTable> = LazyLock::new(|| {
         Handler::Session(_) => Run::Session,
     };
     let own = Vec::from_iter(ROWS.into_iter().flatten().map(|row| row.map(run)));
-    let functions = Vec::from_iter(GROUPS.iter().copied().flatten().map(|row| row.map(Run::Call)));
+    let function = |row: &&'static Command| match std::ptr::eq(*row, &BLESS) {
+        true => row.map_adding(Run::Call, &[generic::scan::BLESS_SCAN.map(run), BLESS_HELP.map(run)]),
+        false => row.map(Run::Call),
+    };
+    let functions = Vec::from_iter(GROUPS.iter().copied().flatten().map(function));
     CommandTable::new(&[&own, &functions]).expect("the rows are tested to make a table")
 });
 

@@ -108,6 +108,7 @@ mod tests {
             data_type: definition.data_type(),
             data: stored.value.encode(),
             expires_at: None,
+            is_blessed: false,
         };
         let mut intake =
             Intake::new(&definition, &Memory::new(1 << 30, 0), vec![(key.clone(), Some(content)); 5]);

@@ -143,7 +143,11 @@ impl Pages {
         let is_commit = matches!(waiter, Waiter::Commit(_));
         let packed = with_pages(move || {
             let packed = pages::catch_damage(|| {
-                this.write_pages(&key, &open).map(|open| Content::Open { open, expires_at: None })
+                this.write_pages(&key, &open).map(|open| Content::Open {
+                    open,
+                    expires_at: None,
+                    is_blessed: false,
+                })
             });
             packed.unwrap_or_else(|_| match is_commit {
                 true => Some(Content::quarantined(open.data_type(), &[], &[])),

@@ -153,8 +153,8 @@ async fn read_keys_in_doubt(scans: &Scans, merged: Merged, filter: &KeyFilter) -
         let read = |listed: ListedKey| async move {
             match reader.read(listed.key.clone()).await {
                 Ok(row) => ListedKey::of(&*row?, listed.place),
-                // List it anyway, so that no acknowledged key is missed.
-                Err(_) => Some(listed),
+                // List it anyway, so that no acknowledged key is missed, and no blessing either.
+                Err(_) => Some(ListedKey { is_blessed: true, ..listed }),
             }
         };
         let live = stream::iter(in_doubt.into_iter().map(read)).buffer_unordered(Reader::AT_ONCE);
@@ -259,7 +259,7 @@ mod tests {
     fn key(name: &str) -> ListedKey {
         let key = Key::new(Database::ZERO, name.to_owned()).unwrap();
         let place = (key.partition(), key.hash());
-        ListedKey { place, key, data_type: DataType::String, expires_at: None }
+        ListedKey { place, key, data_type: DataType::String, expires_at: None, is_blessed: false }
     }
 
     fn keys(names: &[&str]) -> Vec<ListedKey> {

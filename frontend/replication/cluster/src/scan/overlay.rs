@@ -56,7 +56,9 @@ impl<'a> Overlay<'a> {
 
     fn add(&self, logged: &LoggedKey, page: &mut Merged) {
         let LoggedKey { id, ref key, state, may_be_void } = *logged;
+        let is_blessed = matches!(state, KeyState::Present { is_blessed: true, .. });
         let listed = |data_type, expires_at| ListedKey {
+            is_blessed,
             place: (id.partition, id.hash),
             key: key.clone(),
             data_type,
@@ -99,7 +101,13 @@ mod tests {
     }
 
     fn listed(LoggedKey { id, key, .. }: LoggedKey) -> ListedKey {
-        ListedKey { place: (id.partition, id.hash), key, data_type: DataType::String, expires_at: None }
+        ListedKey {
+            place: (id.partition, id.hash),
+            key,
+            data_type: DataType::String,
+            expires_at: None,
+            is_blessed: false,
+        }
     }
 
     /// The first `limit` keys at or after `from`, and where the rest begins.
@@ -145,7 +153,7 @@ mod tests {
 
     #[test]
     fn a_logged_key_is_read_only_if_the_log_cannot_tell_its_state() {
-        let untyped = KeyState::Present { data_type: None, expires_at: None, data_len: 0 };
+        let untyped = KeyState::Present { data_type: None, expires_at: None, data_len: 0, is_blessed: false };
         let logged = vec![
             value(0),
             LoggedKey { state: untyped, ..value(1) },

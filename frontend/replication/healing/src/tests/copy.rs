@@ -245,7 +245,12 @@ fn messages_are_bounded_in_bytes() {
     let len = INSTALL_BYTES_MAX / 3;
     let body = Body::new(BodyId::new(Incarnation(1), 1), len as u64);
     copy_in_bounded_messages(&value("x".repeat(len)));
-    copy_in_bounded_messages(&Content::Large { data_type: DataType::String, body, expires_at: None });
+    copy_in_bounded_messages(&Content::Large {
+        data_type: DataType::String,
+        body,
+        expires_at: None,
+        is_blessed: false,
+    });
 }
 
 fn copy_in_bounded_messages(big: &Content) {

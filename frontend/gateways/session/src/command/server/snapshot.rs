@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use tercet_commands::generic::bless::NO_EVICT;
 use tercet_commands::{Args, CommandError, Flag, Keys, Property, Reply, Syntax, Tips, rdb};
 use tercet_coordinator::snapshot::{PART_BYTES, Page, SnapshotError, media_types};
 use tercet_coordinator::{Coordinator, OpError, with_pages};
@@ -234,12 +235,16 @@ fn encode(coordinator: &Coordinator, page: &Page, in_parts: bool) -> Result<Repl
                 rdb::dump(&entry.value)
             }
         })?;
-        keys.push(Reply::Array(vec![
+        let fields = [
             Reply::Integer(row.key.database().get().into()),
             Reply::Bulk(row.key.bytes()),
             row.content.expires_at().map_or(Reply::Null, |at| Reply::Integer(at.0)),
             Reply::Bulk(dump.or(in_parts.then(Bytes::new)).ok_or(OpError::Damaged)?),
-        ]));
+        ];
+        // The tools of release 0.8.0 expect four fields, so only a blessed key has a fifth.
+        keys.push(Reply::array(
+            fields.into_iter().chain(row.content.is_blessed().then(|| Reply::bulk(NO_EVICT))),
+        ));
     }
     let media_types = page.media_type_records().map(Reply::bulk).collect();
     Ok(Reply::Array(vec![

@@ -88,7 +88,12 @@ fn psync(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, Co
         // Redis 8 names no version, and a patch release of an older Valkey may have taken the change over.
         (Some(false), _) | (None, true) => None,
     };
-    let features = FollowerFeatures { field_expiry, json: config.follower_json, trailers };
+    let features = FollowerFeatures {
+        field_expiry: field_expiry || config.follower_member_expiry,
+        member_expiry: config.follower_member_expiry,
+        json: config.follower_json,
+        trailers,
+    };
     let client = &context.session.client;
     let host = options
         .announced_host

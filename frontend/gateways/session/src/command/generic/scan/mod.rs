@@ -1,4 +1,4 @@
-//! The command SCAN.
+//! The commands SCAN and BLESS SCAN.
 //!
 //! A [cursor](Cursor) is a place in the order of the engine's listings, so nothing that a server keeps is needed
 //! between two calls, and a cursor stays good through restarts and ring changes. A place has only the first bits
@@ -13,6 +13,7 @@ mod cursor;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use tercet_commands::generic::bless::NO_EVICT;
 use tercet_commands::glob::{glob_match, literal_prefix};
 use tercet_commands::{
     Args, Category, CommandError, DatabaseOperation, Flag, Keys, Property, Reply, Syntax, Tips,
@@ -48,9 +49,22 @@ pub(super) static SCAN: Spec = Spec {
     run: Some(Handler::Listing(run)),
 };
 
+pub(crate) static BLESS_SCAN: Spec = Spec {
+    arity: -4,
+    syntax: Syntax("cursor NO-EVICT [COUNT count]"),
+    keys: Keys::NONE,
+    tips: Tips::Special,
+    summary: "Iterates over the names of the blessed keys in the database.",
+    since: "8.12.0",
+    notes: "It walks through all keys, as SCAN does.",
+    run: Some(Handler::Listing(run_for_blessed)),
+    ..SCAN
+};
+
 /// The largest COUNT for one call.
 const COUNT_MAX: usize = 10_000;
 const COUNT_DEFAULT: usize = 10;
+const BLESSED_COUNT_DEFAULT: usize = 1024;
 
 /// How long a SCAN call that has found no key keeps reading before it answers with an empty page.
 const EMPTY_PAGE_TIMEOUT: Duration = Duration::from_millis(100);
@@ -59,12 +73,14 @@ struct Options {
     pattern: Option<Bytes>,
     count: usize,
     type_name: Option<Bytes>,
+    only_blessed: bool,
     viewer: Viewer,
 }
 
 impl Options {
     fn parse(args: &mut Args, viewer: Viewer) -> Result<Self, CommandError> {
-        let mut options = Self { pattern: None, count: COUNT_DEFAULT, type_name: None, viewer };
+        let mut options =
+            Self { pattern: None, count: COUNT_DEFAULT, type_name: None, only_blessed: false, viewer };
         while args.len() >= 2 {
             if args.take_keyword("MATCH") {
                 options.pattern = Some(args.next_bytes()?);
@@ -96,7 +112,8 @@ impl Options {
     }
 
     fn wants(&self, key: &ListedKey) -> bool {
-        self.pattern.as_ref().is_none_or(|pattern| glob_match(pattern, key.key.as_bytes(), false))
+        (key.is_blessed || !self.only_blessed)
+            && self.pattern.as_ref().is_none_or(|pattern| glob_match(pattern, key.key.as_bytes(), false))
     }
 }
 
@@ -107,8 +124,39 @@ fn data_type(name: &[u8]) -> Option<DataType> {
 
 fn run(coordinator: &Coordinator, viewer: Viewer, mut args: Args) -> Result<Pending, CommandError> {
     let cursor = Cursor::parse(&args.next_bytes()?)?;
-    let options = Options::parse(&mut args, viewer)?;
-    let (Some(_), Some(filter)) = (cursor.place.position(), options.filter(args.database())) else {
+    start(coordinator, cursor, Options::parse(&mut args, viewer)?, args.database())
+}
+
+fn run_for_blessed(
+    coordinator: &Coordinator,
+    viewer: Viewer,
+    mut args: Args,
+) -> Result<Pending, CommandError> {
+    let (cursor, mut count) = (Cursor::parse(&args.next_bytes()?)?, BLESSED_COUNT_DEFAULT);
+    if !args.take_keyword(NO_EVICT) {
+        return Err(CommandError::SYNTAX);
+    }
+    if args.len() == 2 && args.take_keyword("COUNT") {
+        count = usize::try_from(args.next_i64()?).ok().filter(|count| *count > 0).ok_or(
+            CommandError::text("ERR value is out of range, value must between 1 and 9223372036854775807"),
+        )?;
+    }
+    args.finish()?;
+    if coordinator.hub().blessings().are_none() {
+        return Ok(Pending::Ready(reply(Cursor::ZERO, Vec::new())));
+    }
+    let options =
+        Options { pattern: None, count: count.min(COUNT_MAX), type_name: None, only_blessed: true, viewer };
+    start(coordinator, cursor, options, args.database())
+}
+
+fn start(
+    coordinator: &Coordinator,
+    cursor: Cursor,
+    options: Options,
+    database: Database,
+) -> Result<Pending, CommandError> {
+    let (Some(_), Some(filter)) = (cursor.place.position(), options.filter(database)) else {
         return Ok(Pending::Ready(reply(Cursor::ZERO, Vec::new())));
     };
     let now = Instant::now();
@@ -295,6 +343,22 @@ mod tests {
     }
 
     #[test]
+    fn bless_scan_lists_only_blessed_keys() {
+        Gateway::check(
+            r#"
+            mset a 1 b 2 => +OK
+            bless scan 0 no-evict => ["0", []]
+            bless set b no-evict => :1
+            bless scan 0 no-evict count 5 => ["0", ["b"]]
+            bless clear b no-evict => :1
+            bless scan 0 no-evict => ["0", []]
+            bless scan 0 other => -ERR syntax error
+            bless scan 0 no-evict match b => -ERR syntax error
+            "#,
+        );
+    }
+
+    #[test]
     fn a_cursor_alone_is_enough() {
         let gateway = Gateway::new();
         for i in 0..300 {
@@ -352,7 +416,13 @@ mod tests {
         // Real keys with the same prefix are rare, so these lie at tails of one prefix.
         let key = tercet_common::Key::new(Database::ZERO, tail.to_string()).unwrap();
         let hash = KeyHash((7 << TAIL_BITS | tail).to_be_bytes());
-        ListedKey { place: (PartitionId::MIN, hash), key, data_type: DataType::String, expires_at: None }
+        ListedKey {
+            place: (PartitionId::MIN, hash),
+            key,
+            data_type: DataType::String,
+            expires_at: None,
+            is_blessed: false,
+        }
     }
 
     fn scan_of(ahead: Vec<ListedKey>, next: Option<RowId>, count: usize) -> Scan {
