@@ -146,6 +146,20 @@ async fn crashed_sites_of_format_13_continue_and_keep_their_protections() {
 
 #[tokio::test]
 #[ignore = "slow: starts a cluster of its own"]
+async fn a_crashed_cluster_of_format_18_opens_with_its_blessings_and_expiring_members() {
+    let (_parts, mut client, found) = open("format_18", &["logged-receipt"]).await;
+    assert_eq!(found, [[Database::TRANSACTIONS].into()]);
+    let times = client.command("SPEXPIRETIME large MEMBERS 3 1 2 3").await;
+    assert_eq!(times.to_string(), "[4102444800123, 4102444800456, -1]");
+    for (key, is_blessed) in [("large", true), ("stored", true), ("logged", true), ("plain", false)] {
+        assert_eq!(client.command(&format!("SET {key} 2")).await, Reply::ok());
+        let flags = Vec::from_iter(is_blessed.then(|| Reply::bulk("NO-EVICT")));
+        assert_eq!(client.command(&format!("BLESS GET {key}")).await, Reply::Array(flags), "{key}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow: starts a cluster of its own"]
 async fn a_crashed_cluster_of_format_17_opens_as_a_copy_of_its_original() {
     let (_parts, mut client, _) = open("format_17", &[]).await;
     assert_eq!(client.command("AUTH second").await, Reply::ok());
