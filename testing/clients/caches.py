@@ -30,7 +30,7 @@ JOBS = "sidekiq/balanced"
 CACHES = ["rails", "django", "spring"]
 PROGRAMS = [
     ["ruby", "caches/rails.rb"],
-    [sys.executable, "caches/pages.py"],
+    [sys.executable, "caches/django_cache.py"],
     ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "caches.Caches"],
     ["ruby", "recipes/jobs.rb"],
     ["sidekiq", "-r", "./recipes/jobs.rb"],

@@ -142,7 +142,7 @@ fn keys_of_unsupported_commands_are_skipped_until_they_are_replaced() {
 
 #[test]
 fn an_aof_is_refused_at_a_command_whose_keys_are_not_known() {
-    for command in ["ZMOVE a b m", "NEWFLUSH", "COPY a a DB 1 NEW", "SORT a NEW STORE b"] {
+    for command in ["NEWMOVE a b m", "NEWFLUSH", "COPY a a DB 1 NEW", "SORT a NEW STORE b"] {
         let error = check(&[&aof(&format!("SET a 1; {command}"))]).err().unwrap();
         assert!(error.contains("at byte 27: Tercet cannot tell which keys"), "{command}: {error}");
     }

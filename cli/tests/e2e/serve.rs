@@ -225,7 +225,7 @@ async fn an_ordinary_role_gets_a_whole_store_that_calls_one_copy_healthy() {
     let rest = Rest::new(serve.rest);
     assert_eq!(rest.get("/v1/kv/visits").await.text(), "7");
     let page = send(rest.request(reqwest::Method::GET, "/").header("accept", "text/html")).await.unwrap();
-    assert!(page.text().contains("as safe and as available as its PostgreSQL"));
+    assert!(page.text().contains("One copy of every key, in PostgreSQL"));
     // This gauge follows the heartbeats.
     let missing = async || rest.counter("tercet_partitions_under_replicated").await;
     eventually("no copy is missed", async || (missing().await == 0).then_some(())).await;

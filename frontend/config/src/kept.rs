@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     /// A value for each setting that a frontend can take over, and the value that takes it away.
-    const TAKEN_OVER: [(&str, &str, &str); 14] = [
+    const TAKEN_OVER: [(&str, &str, &str); 15] = [
         ("debug-commands", "none", "sleep"),
         ("databases", "32", "16"),
         ("value-bytes-max", "1MiB", "64MiB"),

@@ -475,8 +475,11 @@ impl Coordinator {
     }
 
     pub fn status(&self) -> ClusterStatus {
-        let cache = self.engine.cache.as_ref().map(|cache| cache.status());
-        ClusterStatus { cache, ..self.engine.stored.admin.status() }
+        let mut status = self.engine.stored.admin.status();
+        status.cache = self.engine.cache.as_ref().map(|cache| cache.status());
+        // The caches open after the durable databases, which are first searched for their keys.
+        status.ready &= self.engine.cache.as_ref().is_none_or(|cache| cache.is_open());
+        status
     }
 }
 

@@ -81,9 +81,9 @@ impl CommitHook {
             announcement.changed.push(key.clone());
             if let Some(after) = after.filter(|_| !is_of_cache) {
                 announcement.resizes(key, before, after);
-                if after.is_blessed() {
-                    announcement.hub().blessings().note(key);
-                }
+            }
+            if after.is_some_and(Content::is_blessed) {
+                announcement.hub().blessings().note(key);
             }
         }
         if is_of_cache {

@@ -292,7 +292,11 @@ impl Draft {
                 self.missing.push(used.key.clone());
                 self.refusal = Some(CommitError::Again);
             }
-            if entry.is_blessed && !self.hub().blessings().is_marked() {
+            // No later frontend has to find the blessings of a cache.
+            if entry.is_blessed
+                && !self.hub().blessings().is_marked()
+                && !self.hub().is_cache(used.key.database())
+            {
                 let hub = self.hub().clone();
                 let reason = match self.wait(super::blessings::mark_in_time(&hub)) {
                     Some(true) => continue,

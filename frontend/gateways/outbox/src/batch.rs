@@ -18,6 +18,7 @@ use tercet_session::gateway::Gateway;
 use tercet_session::outbox::{Checked, Obstacle, Sender};
 use tercet_table::slot_of;
 
+use crate::caches::{Debts, Division};
 use crate::receipts::{self, Outcome, Retention};
 use crate::{Row, TransactionId};
 
@@ -69,7 +70,9 @@ impl From<Failure> for Setback {
                 OpError::ValueTooLarge { .. }
                 | OpError::TooManyElements { .. }
                 | OpError::Damaged
-                | OpError::OtherShard,
+                | OpError::OtherShard
+                | OpError::MixesCache(_)
+                | OpError::CacheFull,
             ) => Self::Lasting(line),
             Failure::Op(_) | Failure::Command(CommandError::ClusterDown(_)) => Self::Passing(line),
             Failure::Command(_) if is_lack_of_memory(&line) => Self::Unclear(line),
@@ -96,6 +99,9 @@ struct Part {
     receipts: Key,
     /// The program of its MULTI, or the outcome with which it is refused.
     work: Result<Program, Outcome>,
+    /// The positions of the commands in that program.
+    places: Vec<u32>,
+    writes_cache: bool,
 }
 
 /// Runs the transactions that have no receipt yet, and returns the outcomes of all once they are durable.
@@ -104,22 +110,47 @@ pub(crate) async fn run(
     shard: Arc<OwnShard>,
     transactions: Arc<[Transaction]>,
     retention: Retention,
+    debts: Arc<Debts>,
 ) -> Result<Vec<Done>, Setback> {
     let mut sender = Sender::open(&gateway, &shard).await?;
+    let divided = Vec::from_iter(transactions.iter().map(|it| (it, Division::of(&sender, &it.rows))));
+    let groups = Vec::from_iter(divided.chunk_by(|(_, one), (_, next)| one.may_share_commit_with(next)));
+    let mut all = Vec::with_capacity(transactions.len());
+    for group in groups {
+        all.extend(Box::pin(commit(&mut sender, &shard, group, retention, &debts)).await?);
+    }
+    Ok(all)
+}
+
+/// Runs transactions that can share one commit.
+async fn commit(
+    sender: &mut Sender,
+    shard: &Arc<OwnShard>,
+    group: &[(&Transaction, Division)],
+    retention: Retention,
+    debts: &Arc<Debts>,
+) -> Result<Vec<Done>, Setback> {
     sender.check_service()?;
-    let mut parts = Vec::with_capacity(transactions.len());
-    for transaction in transactions.iter() {
-        let work = match check(&mut sender, transaction).await {
-            Ok(commands) => Ok(sender.prepare(commands).await?),
+    let mut parts = Vec::with_capacity(group.len());
+    for (transaction, division) in group {
+        let work = match check(sender, transaction).await {
+            Ok(commands) => {
+                let is_durable = |place: &u32| division.durable.binary_search(place).is_ok();
+                let durable = (0..).zip(commands).filter_map(|(place, it)| is_durable(&place).then_some(it));
+                let durable = Vec::from_iter(durable);
+                Ok(sender.prepare(durable).await?)
+            }
             Err(refusal) => Err(Outcome::refused(&refusal.line())),
         };
         parts.push(Part {
             id: transaction.id,
             receipts: names::outbox_receipts(transaction.partition),
             work,
+            places: division.durable.clone(),
+            writes_cache: division.writes_cache,
         });
     }
-    let (coordinator, bytes) = (&shard.coordinator, transactions.iter().map(|it| it.bytes).sum::<usize>());
+    let (coordinator, bytes) = (&shard.coordinator, group.iter().map(|(it, _)| it.bytes).sum::<usize>());
     let _room = match bytes >= LARGE_WRITE_BYTES {
         true => Some(coordinator.clone().room_for_write(bytes).await),
         false => None,
@@ -127,8 +158,20 @@ pub(crate) async fn run(
     // The preparation may have taken long, and a script is not found while its shard leaves.
     sender.check_service()?;
     let _guard = shard.enter().ok_or(Failure::from(OpError::MOVING))?;
-    let executed = Box::pin(atomic::execute(coordinator.clone(), program(parts, retention))).await?;
-    Ok(executed.durable().await?)
+    for (nth, (transaction, division)) in group.iter().enumerate() {
+        if !division.cached.is_empty() && !division.writes_cache && parts[nth].work.is_ok() {
+            debts.incur(transaction.id);
+            debts.pay(sender, coordinator, transaction, &division.cached).await?;
+        }
+    }
+    let program = program(parts, retention, debts.clone());
+    let mut all = Box::pin(atomic::execute(coordinator.clone(), program)).await?.durable().await?;
+    for (done, (transaction, division)) in all.iter_mut().zip(group) {
+        if !division.cached.is_empty() && !done.outcome.is_refusal() {
+            done.outcome.extend(debts.pay(sender, coordinator, transaction, &division.cached).await?);
+        }
+    }
+    Ok(all)
 }
 
 async fn check(sender: &mut Sender, transaction: &Transaction) -> Result<Vec<Checked>, CommandError> {
@@ -144,7 +187,7 @@ async fn check(sender: &mut Sender, transaction: &Transaction) -> Result<Vec<Che
     Ok(commands)
 }
 
-fn program(mut parts: Vec<Part>, retention: Retention) -> Program<Vec<Done>> {
+fn program(mut parts: Vec<Part>, retention: Retention, debts: Arc<Debts>) -> Program<Vec<Done>> {
     let (mut keys, mut by_list) = (Keys::default(), BTreeMap::<Key, Vec<TransactionId>>::new());
     for part in &mut parts {
         by_list.entry(part.receipts.clone()).or_default().push(part.id);
@@ -167,10 +210,13 @@ fn program(mut parts: Vec<Part>, retention: Retention) -> Program<Vec<Done>> {
             let known = lists.get_mut(&part.receipts).and_then(|found| found.outcomes.get_mut(&part.id));
             let known = known.expect("each transaction was searched for");
             let is_new = known.is_none();
+            if is_new && part.writes_cache {
+                debts.incur(part.id);
+            }
             let outcome = match (known.take(), &mut part.work) {
                 (Some(outcome), _) => outcome,
                 (None, Err(refusal)) => refusal.clone(),
-                (None, Ok(program)) => run_multi(scope, program)?,
+                (None, Ok(program)) => run_multi(scope, program, &part.places)?,
             };
             *known = Some(outcome.clone());
             all.push(Done { outcome, is_new });
@@ -184,7 +230,7 @@ fn program(mut parts: Vec<Part>, retention: Retention) -> Program<Vec<Done>> {
     Program { keys, run: Box::new(run) }
 }
 
-fn run_multi(scope: &Arc<Scope>, program: &mut Program) -> Result<Outcome, Halt> {
+fn run_multi(scope: &Arc<Scope>, program: &mut Program, places: &[u32]) -> Result<Outcome, Halt> {
     scope.check_time()?;
     let Reply::Array(replies) = (program.run)(scope)? else { unreachable!("the MULTI watches no key") };
     for reply in &replies {
@@ -195,7 +241,7 @@ fn run_multi(scope: &Arc<Scope>, program: &mut Program) -> Result<Outcome, Halt>
             return Err(CommandError::text(line.clone()).into());
         }
     }
-    Ok(Outcome::of_replies(&replies))
+    Ok(Outcome::of_replies(places, &replies))
 }
 
 /// Overwrites a partition's damaged receipts. The transactions that began until `lost_until` are in doubt afterwards.
@@ -206,7 +252,7 @@ pub(crate) async fn replace_receipts(
 ) -> Result<(), Failure> {
     let replace = Call::overwrite(names::outbox_receipts(partition), move |view| {
         let value = receipts::replacement(view.now().0, lost_until);
-        view.set(0, Entry { value, expires_at: None });
+        view.set(0, Entry { value, expires_at: None, is_blessed: false });
         Ok(Reply::OK)
     });
     tercet_runner::start(coordinator, replace.with_lookup(Lookup::Silent))?.await.map(drop)

@@ -12,10 +12,12 @@
 //! | `polls` | when to poll, and for which transactions |
 //! | `relay` | the loop above, and its answers to errors |
 //! | `batch` | one attempt to run some SQL transactions as one transaction of Tercet |
+//! | `caches` | the commands for caches, which run after that |
 //! | `receipts` | the stored record of the transactions that have run |
 //! | `progress` | metrics and symptoms |
 
 mod batch;
+mod caches;
 #[cfg(any(test, feature = "testing"))]
 pub mod memory;
 mod polls;

@@ -53,10 +53,10 @@ struct Error {
 }
 
 impl Outcome {
-    /// The outcome of a transaction that has run, and whose commands got these replies.
-    pub(crate) fn of_replies(replies: &[Reply]) -> Self {
+    /// The outcome of a MULTI that has run the commands at the positions `ran`, and has got these replies.
+    pub(crate) fn of_replies(ran: &[u32], replies: &[Reply]) -> Self {
         let mut places = BTreeMap::<String, Vec<u32>>::new();
-        for (place, reply) in (0..).zip(replies) {
+        for (&place, reply) in ran.iter().zip(replies) {
             let Reply::Error(line) = reply else { continue };
             let line = printable(line);
             let has_room = places.len() < REPLIES_MAX || places.contains_key(&line);
@@ -68,6 +68,22 @@ impl Outcome {
     /// The outcome of a transaction of which nothing has run, for this reason.
     pub(crate) fn refused(reason: &str) -> Self {
         Self::of_whole(&format!("EXECABORT Transaction discarded because of: {reason}"))
+    }
+
+    /// The outcome of the commands at these `places`, which have all failed for one reason.
+    pub(crate) fn of_all(places: &[u32], reason: &str) -> Self {
+        assert!(!places.is_empty(), "that would mean the whole transaction");
+        Self { errors: vec![Error { reply: printable(reason), places: places.to_vec() }] }
+    }
+
+    /// Adds the errors of further commands.
+    pub(crate) fn extend(&mut self, further: Self) {
+        self.errors.extend(further.errors);
+    }
+
+    /// Whether the transaction has failed as a whole.
+    pub(crate) fn is_refusal(&self) -> bool {
+        self.errors.iter().any(|error| error.places.is_empty())
     }
 
     fn of_whole(reply: &str) -> Self {
@@ -251,7 +267,7 @@ mod tests {
     fn record(stored: Option<Value>, ids: &[TransactionId], now: i64, retention: Retention) -> Value {
         let mut found = find(stored.as_ref(), ids).unwrap();
         found.outcomes.values_mut().for_each(|outcome| *outcome = Some(Outcome::default()));
-        let entry = stored.map(|value| tercet_commands::Entry { value, expires_at: None });
+        let entry = stored.map(|value| tercet_commands::Entry { value, expires_at: None, is_blessed: false });
         let mut slots = [Slot::whole(names::outbox_receipts(PartitionId::MIN), entry)];
         found
             .append(&mut View::new(&mut slots, UnixMillis(now), &mut Random::new(0), LIMITS), retention)
@@ -292,7 +308,7 @@ mod tests {
 
     #[test]
     fn an_entry_keeps_its_stored_form() {
-        let outcome = Some(Outcome::of_replies(&[Reply::OK, Reply::Error("E".into())]));
+        let outcome = Some(Outcome::of_replies(&[0, 1], &[Reply::OK, Reply::Error("E".into())]));
         let receipts = vec![Receipt { began_at: 2, xid: 3, outcome }];
         let entry = Entry { ran_at: 1, newest: 2, receipts, lost_until: Some(4) };
         let stored = b"\x08\x01\x10\x02\x1a\x0e\x08\x02\x10\x03\x1a\x08\x0a\x06\x0a\x01E\x12\x01\x01\x20\x04";
@@ -304,7 +320,7 @@ mod tests {
         let replies =
             Vec::from_iter((0..100).map(|n| Reply::Error(format!("{n}\0{}", "é".repeat(999)).into())));
         let rows = Vec::from_iter((0..100).map(|id| Row { id, database: 0, words: Vec::new() }));
-        let outcome = Outcome::of_replies(&replies);
+        let outcome = Outcome::of_replies(&Vec::from_iter(0..replies.len() as u32), &replies);
         let failed = outcome.failed_rows(TransactionId { began_at: 0, xid: 0 }, &rows);
         assert_eq!((failed.len(), outcome.errors.len()), (100, REPLIES_MAX + 1));
         let is_fit =

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::batch::{self, Done, Setback, Transaction};
+use crate::caches::Debts;
 use crate::polls::Polls;
 use crate::progress::{self, Progress};
 use crate::receipts::Retention;
@@ -45,6 +46,7 @@ pub struct Relay {
     shard: Arc<OwnShard>,
     outbox: Arc<dyn Outbox>,
     progress: Arc<Progress>,
+    debts: Arc<Debts>,
     /// Whether every transaction with a receipt is known to have left the outbox. Only then are old receipts dropped.
     is_settled: bool,
     /// The most transactions in the next batch. It is halved after a failure, which finds the transaction that is to
@@ -75,6 +77,7 @@ impl Relay {
             shard,
             outbox,
             progress,
+            debts: Arc::default(),
             is_settled: false,
             batch_len: BATCH_LEN_MAX,
             pause: PAUSE_MIN,
@@ -143,6 +146,8 @@ impl Relay {
         if listing.waiting.len() < LISTED_MAX {
             polls.finished(listing.snapshot);
             self.is_settled = true;
+            // What is left belongs to rows that somebody else has deleted.
+            self.debts = Arc::default();
             self.progress.caught_up(asked_at);
         } else if own == 0 {
             self.progress.set_obstacle(Some("the backlog of another shard comes first".to_owned()));
@@ -177,6 +182,8 @@ impl Relay {
                     rest = &rest[taken.len()..];
                 }
                 Err(setback) => {
+                    // A part of the batch, or all of it, may have receipts by now.
+                    self.is_settled = false;
                     self.batch_len = taken.len().div_ceil(2);
                     let lone = transactions.first().filter(|_| taken.len() == 1);
                     attempts = self.overcome(setback, lone, attempts, listing.now).await;
@@ -225,7 +232,8 @@ impl Relay {
             bytes_max: config.collection_bytes_max,
         };
         // A panic must end only this task. Otherwise the same row would stop each frontend that takes over.
-        let run = batch::run(self.gateway.clone(), self.shard.clone(), transactions.clone(), retention);
+        let (gateway, shard) = (self.gateway.clone(), self.shard.clone());
+        let run = batch::run(gateway, shard, transactions.clone(), retention, self.debts.clone());
         match AbortOnDropHandle::new(tokio::spawn(run.boxed())).await {
             Ok(Err(Setback::Uncertain)) if mutants::on(Mutant::OutboxUncertainDeleted) => Ok(Vec::new()),
             Ok(result) => result,
@@ -250,7 +258,9 @@ impl Relay {
         let new =
             |has_failed| done.iter().filter(|it| it.is_new && it.outcome.has_failed() == has_failed).count();
         progress::count(new(false), new(true));
-        connection.settle(life, &ids, &failed).await
+        connection.settle(life, &ids, &failed).await?;
+        self.debts.forget(&ids);
+        Ok(())
     }
 
     /// Prepares the next attempt after a failed one, and waits if that may help. `lone` is the transaction if there was
@@ -266,7 +276,6 @@ impl Relay {
         let (obstacle, next) = match (setback, lone) {
             (Setback::Passing(cause), _) => (cause, Attempts::default()),
             (Setback::Uncertain, _) => {
-                self.is_settled = false;
                 ("the workers have not confirmed a commit in time".to_owned(), Attempts::default())
             }
             (Setback::Lasting(_) | Setback::Unclear(_), None) => return Attempts::default(),

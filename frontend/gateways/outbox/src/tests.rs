@@ -41,12 +41,30 @@ impl Rig {
     }
 
     fn with(engine: Arc<MemoryEngine>, config: Config) -> Self {
-        let gateway = Arc::new(Gateway::new(Arc::new(config), Coordinator::new(engine.clone()), &TABLE, 0));
+        let (coordinator, _) = Coordinator::new(engine.clone()).with_test_caches(
+            &config.cache_databases,
+            config.cache_bytes_max,
+            config.cache_policy,
+        );
+        if !config.cache_databases.is_empty() {
+            let keeper = coordinator.clone();
+            tokio::spawn(async move { keeper.keep_caches().await });
+        }
+        let gateway = Arc::new(Gateway::new(Arc::new(config), coordinator, &TABLE, 0));
         gateway.users.assume_none_are_stored();
         let outbox = MemoryOutbox::new(false, Arc::new(|| Some(Duration::ZERO)));
         let mut rig = Self { engine, gateway, outbox, progress: Arc::default(), relay: None };
         rig.restart();
         rig
+    }
+
+    /// Makes one whose databases 1 and 2 are small caches.
+    fn with_cache() -> Self {
+        let cache_databases = [1, 2].into_iter().filter_map(Database::new).collect();
+        Self::with(
+            MemoryEngine::new(),
+            Config { cache_databases, cache_bytes_max: 100_000, ..Config::new(Vec::new()) },
+        )
     }
 
     /// Replaces the relay by one that knows nothing, as a takeover does.
@@ -58,8 +76,13 @@ impl Rig {
     }
 
     fn commit(&self, commands: &[&str]) {
+        self.commit_in(&Vec::from_iter(commands.iter().map(|command| (0, *command))));
+    }
+
+    /// Commits commands that each come with the number of their database.
+    fn commit_in(&self, commands: &[(i16, &str)]) {
         let transaction = self.outbox.begin();
-        commands.iter().for_each(|command| self.outbox.send(transaction, 0, command));
+        commands.iter().for_each(|(database, command)| self.outbox.send(transaction, *database, command));
         assert!(self.outbox.end(transaction, true));
     }
 
@@ -74,6 +97,10 @@ impl Rig {
 
     /// Runs a client's command, and returns the texts in its reply.
     async fn ask(&self, line: &str) -> String {
+        self.ask_in(0, line).await
+    }
+
+    async fn ask_in(&self, database: u16, line: &str) -> String {
         fn shown(reply: Reply) -> String {
             match reply {
                 Reply::Array(items) => Vec::from_iter(items.into_iter().map(shown)).join(" "),
@@ -84,7 +111,8 @@ impl Rig {
             }
         }
         let account = self.gateway.users.default_account().clone();
-        let mut exchange = Exchange::new(&self.gateway, Peer::default(), account, Database::ZERO);
+        let mut exchange =
+            Exchange::new(&self.gateway, Peer::default(), account, Database::new(database).unwrap());
         exchange.send(vec![line.split(' ').map(|word| Bytes::from(word.to_owned())).collect()]);
         shown(exchange.reply().await.unwrap())
     }
@@ -313,8 +341,12 @@ async fn a_transaction_that_never_gets_its_memory_is_given_up_in_the_end() {
 #[tokio::test(start_paused = true)]
 async fn damaged_receipts_put_the_waiting_transactions_in_doubt_and_later_ones_run() {
     let rig = Rig::new();
-    let garbage =
-        Content::Value { data_type: tercet_common::DataType::List, data: "\x7f".into(), expires_at: None };
+    let garbage = Content::Value {
+        data_type: tercet_common::DataType::List,
+        data: "\x7f".into(),
+        expires_at: None,
+        is_blessed: false,
+    };
     rig.engine.put_late(receipts_of_queue(), garbage);
     rig.commit(&["RPUSH q doubtful"]);
     rig.commit(&["RPUSH q doubtful"]);
@@ -333,4 +365,68 @@ async fn a_damaged_key_fails_only_its_own_transaction() {
     }
     assert_eq!(rig.queue().await, "a c");
     rig.assert_failed(&[("RPUSH", "EXECABORT")]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn commands_for_a_cache_run_once_beside_durable_ones_and_their_errors_are_recorded() {
+    let rig = Rig::with_cache();
+    rig.engine.lose_next_commit_answer();
+    rig.outbox.state().refuses_deletions = true;
+    rig.commit_in(&[(1, "INCR n"), (0, "RPUSH q a"), (1, "LPUSH n x"), (0, "SADD q x"), (1, "INCR n")]);
+    sleep(MOMENT).await;
+    rig.outbox.state().refuses_deletions = false;
+    assert_eq!([rig.queue().await, rig.ask_in(1, "GET n").await], ["a", "2"]);
+    rig.assert_failed(&[("SADD", "WRONGTYPE"), ("LPUSH", "WRONGTYPE")]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_successor_does_not_bring_a_replaced_value_back_into_a_cache() {
+    let mut rig = Rig::with_cache();
+    rig.outbox.state().refuses_deletions = true;
+    rig.commit_in(&[(1, "SET page old")]);
+    sleep(MOMENT).await;
+    assert_eq!(rig.ask_in(1, "SET page new GET").await, "old");
+    rig.restart();
+    rig.outbox.state().refuses_deletions = false;
+    rig.drained().await;
+    assert_eq!(rig.ask_in(1, "GET page").await, "new");
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_a_cache_cannot_do_holds_no_durable_command_up() {
+    let rig = Rig::with_cache();
+    rig.commit_in(&[(1, "SET page 1"), (0, "RPUSH q a")]);
+    rig.commit_in(&[(1, "SETRANGE huge 200000 x"), (0, "RPUSH q b")]);
+    rig.commit_in(&[(1, "MOVE page 0"), (0, "RPUSH q c")]);
+    rig.commit_in(&[(1, "DEL page"), (0, "COPY q q DB 1")]);
+    rig.commit(&["RPUSH q d"]);
+    assert_eq!([rig.queue().await, rig.ask_in(1, "GET page").await], ["a b c d", "Null"]);
+    rig.assert_failed(&[
+        ("SETRANGE", "OOM"),
+        ("MOVE", "is a cache"),
+        ("DEL", "EXECABORT"),
+        ("COPY", "EXECABORT"),
+    ]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_command_overtakes_an_earlier_one_for_a_cache() {
+    let rig = Rig::with_cache();
+    rig.commit_in(&[(1, "SET flushed 1")]);
+    rig.commit_in(&[(1, "SET flushed-too 1"), (0, "FLUSHALL"), (1, "SET deleted 1")]);
+    rig.commit_in(&[(1, "DEL deleted kept"), (0, "RPUSH q a")]);
+    rig.commit_in(&[(1, "SET kept 1")]);
+    rig.commit(&["SWAPDB 1 2", "RPUSH q b"]);
+    assert_eq!([rig.queue().await, rig.ask_in(2, "KEYS *").await], ["a b", "kept"]);
+    rig.assert_failed(&[]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cached_key_is_deleted_before_the_job_of_its_transaction_is_seen() {
+    let rig = Rig::with_cache();
+    rig.ask_in(1, "SET page old").await;
+    rig.engine.fail_with(Some(OpError::Busy(Busy::Operations)));
+    rig.commit_in(&[(0, "RPUSH q a"), (1, "UNLINK page")]);
+    sleep(MOMENT).await;
+    assert_eq!((rig.ask_in(1, "EXISTS page").await, rig.outbox.state().pending.len()), ("0".to_owned(), 1));
 }

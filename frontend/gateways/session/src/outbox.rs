@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use tercet_commands::{CommandError, DatabaseOperation, Flag, Property};
+use tercet_commands::{CommandError, DatabaseOperation, Flag, KeyFlags, Property};
 use tercet_common::Database;
 use tercet_coordinator::shards::OwnShard;
 use tercet_coordinator::{Coordinator, Loading, OpError};
@@ -42,6 +42,19 @@ pub struct Checked {
     database: Database,
     entry: &'static Entry,
     words: Vec<Bytes>,
+}
+
+/// What a command can change.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Reach {
+    /// Durable keys, or nothing.
+    Store,
+    /// It empties the durable databases and the caches.
+    Everything,
+    /// Only the keys of caches.
+    Cache,
+    /// It only deletes keys of a cache.
+    CacheDeletion,
 }
 
 /// The reason why the outbox's commands have to wait. It quotes no key or value.
@@ -88,9 +101,7 @@ impl Sender {
     /// Checks a command as MULTI does before it queues one. An error refuses the command's whole transaction.
     pub fn check(&mut self, database: i16, words: Vec<Bytes>) -> Result<Checked, CommandError> {
         let is_sharded = self.coordinator.shards().is_some();
-        let count = if is_sharded { 1 } else { self.coordinator.databases() };
-        let database = u16::try_from(database).ok().filter(|number| *number < count).and_then(Database::new);
-        let database = database.ok_or(CommandError::text("ERR DB index is out of range"))?;
+        let database = self.database(database).ok_or(CommandError::text("ERR DB index is out of range"))?;
         if words.is_empty() {
             return Err(CommandError::text("ERR the row holds no valid command"));
         }
@@ -112,6 +123,35 @@ impl Sender {
         let permitted = self.session.permit(&self.gateway, entry, &words, log::Context::Multi);
         permitted.map_err(|denial| denial.error(&self.session.account.name))?;
         Ok(Checked { database, entry, words })
+    }
+
+    /// Returns what a command can change. One that [`Self::check`] refuses may get any answer.
+    pub fn reach(&self, database: i16, words: &[Bytes]) -> Reach {
+        let is_cache = |number| self.database(number).is_some_and(|database| self.gateway.is_cache(database));
+        let names_cache =
+            |word: &Bytes| str::from_utf8(word).is_ok_and(|text| text.parse().is_ok_and(is_cache));
+        let Some(entry) = words.first().and_then(|_| self.gateway.table.resolve(words).ok()) else {
+            return Reach::Store;
+        };
+        let keys = entry.spec.keys.0;
+        match entry.database_operation() {
+            Some(DatabaseOperation::FlushAll) => Reach::Everything,
+            Some(DatabaseOperation::Swap) if words[1..].iter().all(names_cache) => Reach::Cache,
+            Some(DatabaseOperation::Swap) => Reach::Store,
+            _ if !is_cache(database) || entry.is(Property::Publishes) => Reach::Store,
+            Some(DatabaseOperation::Flush) => Reach::CacheDeletion,
+            _ if !keys.is_empty() && keys.iter().all(|key| key.flags == KeyFlags::REMOVE) => {
+                Reach::CacheDeletion
+            }
+            _ => Reach::Cache,
+        }
+    }
+
+    /// Returns the database with this number, if it exists. Shards have only database 0 and the caches.
+    fn database(&self, number: i16) -> Option<Database> {
+        let count = if self.coordinator.shards().is_some() { 1 } else { self.coordinator.databases() };
+        let database = Database::new(u16::try_from(number).ok()?)?;
+        (database.get() < count || self.gateway.is_cache(database)).then_some(database)
     }
 
     /// Refuses a transaction that no single shard could run.
@@ -140,9 +180,8 @@ impl Sender {
     }
 
     /// Fails if a command has to wait for room, for eviction or for the search indexes.
-    fn check_room(&mut self, Checked { database, entry, words }: &Checked) -> Result<(), Obstacle> {
+    fn check_room(&mut self, Checked { entry, words, .. }: &Checked) -> Result<(), Obstacle> {
         let Self { gateway, session, .. } = self;
-        session.select(*database);
         // A script without flags would start, and get the refusal as the reply to its first write.
         if Form::of(entry.spec).is_some()
             && let Some(refusal) = growth::refusal(gateway)
@@ -167,7 +206,10 @@ impl Sender {
         }
         let mut steps = Vec::with_capacity(commands.len());
         for command in commands {
-            self.check_room(&command)?;
+            self.session.select(command.database);
+            if !self.gateway.is_cache(command.database) {
+                self.check_room(&command)?;
+            }
             let Self { gateway, coordinator, session, .. } = self;
             monitor::show(gateway, session, command.entry, &command.words);
             let queued = Queued { entry: command.entry, words: command.words };

@@ -174,7 +174,7 @@ async fn read(
     }
     let mut page = SamplePage::default();
     for row in query(session, sql, &params).await? {
-        if let Some(data_type) = u8::try_from(row.get::<_, i16>(3)).ok().and_then(DataType::from_code) {
+        if let Some((data_type, _)) = DataType::from_kind(row.get::<_, i16>(3)) {
             page.keys
                 .push((place_at(&row, 0)?.1, SizedKey::new(row.get(2), data_type, unsigned(row.get(4))?)));
         }

@@ -219,7 +219,7 @@ async fn an_idle_standby_is_sent_only_what_has_changed() {
 #[tokio::test]
 async fn the_note_passes_between_this_release_and_the_last_one() {
     const GO_BACK: &str = "DROP TABLE tercet.seal, tercet.notice; DROP FUNCTION tercet.break_seal CASCADE; \
-         DELETE FROM tercet.schema_history WHERE version >= 19; \
+         DROP VIEW tercet.kv CASCADE; DELETE FROM tercet.schema_history WHERE version >= 19; \
          CREATE OR REPLACE FUNCTION tercet.schema_version() RETURNS integer LANGUAGE sql AS 'SELECT 18'";
     const PUBLISH: &str = "SELECT pg_advisory_lock(x'746572636574'::bigint); DO $$ BEGIN EXECUTE format( \
          'COMMENT ON INDEX tercet.proof_pkey IS ''%s/%s old''', \

@@ -1,4 +1,4 @@
-//! The operations on a whole cache: listing, counting and flushing its keys.
+//! The operations on a whole cache: listing, counting, surveying and flushing its keys.
 
 use std::sync::Arc;
 
@@ -7,12 +7,17 @@ use tercet_common::{Database, Key, KeyFilter, ListedKey, PartitionId, RowId, Uni
 use super::table::Table;
 use super::{CacheEngine, State};
 use crate::engine::OpFuture;
+use crate::space::{SizedKey, Survey};
 use crate::{KeyCounts, KeyPage, OpError, locking};
 
 /// The most keys that a flush, or the removal of expired or surplus keys, handles before others get the mutex.
 pub(super) const SLICE_KEYS: usize = 500;
 /// The number of keys that a page of a listing looks at, if it is to return fewer.
 const EXAMINED_KEYS_MIN: usize = 1_000;
+/// The number of slots that a survey looks at before others get the mutex.
+const SURVEY_SLICE_SLOTS: usize = 8_192;
+/// The most small keys that a survey adds up. It samples a cache that has more.
+const SURVEYED_KEYS_MAX: usize = 200_000;
 
 impl CacheEngine {
     /// Runs `work` at once. Its output is given under the same condition as the answer of any operation.
@@ -57,6 +62,40 @@ impl CacheEngine {
             let slots = table.list(self.numbering.get().stored(database), RowId::start_of(PartitionId::MIN));
             slots.take(count_max).map(|(_, slot)| table.row(slot).key.clone().within(database)).collect()
         })
+    }
+
+    /// Adds a cache's keys to a survey, with the memory that they take. A sample leaves no key out that is far larger
+    /// than the mean.
+    pub(crate) async fn survey(&self, database: Database, mut survey: Survey) -> Result<Survey, OpError> {
+        let (stored, now) = (self.numbering.get().stored(database), UnixMillis::now());
+        let (slots, count) = self.with(|State { table, .. }| {
+            (table.slot_count(), table.counts().get(&stored).copied().unwrap_or_default())
+        });
+        let stride = count.live.div_ceil(SURVEYED_KEYS_MAX as u64).max(1);
+        let large_bytes = stride * count.bytes / count.live.max(1);
+        if stride > 1 {
+            survey.note_sampling();
+        }
+        let weight_of = |bytes: usize, hash: u32| match bytes as u64 > large_bytes {
+            true => Some(1),
+            false => u64::from(hash).is_multiple_of(stride).then_some(stride),
+        };
+        for first in (0..slots).step_by(SURVEY_SLICE_SLOTS) {
+            let drawn = self.with(|State { table, .. }| {
+                let keys = table.in_slots(first, SURVEY_SLICE_SLOTS);
+                Vec::from_iter(
+                    keys.filter_map(|(row, bytes, hash)| Some((weight_of(bytes, hash)?, row.clone(), bytes))),
+                )
+            });
+            for (weight, row, bytes) in drawn {
+                let is_wanted = row.key.database() == stored && row.content.is_live(now);
+                if let Some(data_type) = row.content.data_type().filter(|_| is_wanted) {
+                    survey.add(&SizedKey::new(row.key.as_bytes(), data_type, bytes as u64), weight);
+                }
+            }
+            tokio::task::yield_now().await;
+        }
+        self.confirm().await.map(|()| survey)
     }
 
     /// Counts the keys of each cache that has some.

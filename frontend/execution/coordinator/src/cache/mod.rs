@@ -199,7 +199,8 @@ impl CacheEngine {
             Err(error) => return Some(Err(error)),
         };
         self.with(|state| {
-            self.is_clear(state, key).then(|| {
+            // A blessing outlasts the value, so such a key has to be read first.
+            (self.is_clear(state, key) && !state.table.is_blessed(&row.key)).then(|| {
                 self.store(state, [row])?;
                 announce();
                 self.evict(state, usize::MAX);

@@ -127,12 +127,32 @@ impl Table {
         &self.entry(slot).row
     }
 
+    pub(super) fn is_blessed(&self, key: &Key) -> bool {
+        self.kept_bytes > 0 && self.find(key).is_some_and(|slot| self.row(slot).content.is_blessed())
+    }
+
+    /// Returns the number of slots, whether or not they are occupied.
+    pub(super) fn slot_count(&self) -> usize {
+        self.slots.len()
+    }
+
+    /// Iterates over the keys in up to `count` slots from `first` on, each with its memory and a hash of its name.
+    pub(super) fn in_slots(
+        &self,
+        first: usize,
+        count: usize,
+    ) -> impl Iterator<Item = (&Arc<Row>, usize, u32)> {
+        let slots = self.slots.get(first..).unwrap_or_default().iter().take(count);
+        slots.flatten().map(|entry| (&entry.row, entry.weight.bytes, entry.hash))
+    }
+
     pub(super) fn bytes_of(&self, slot: Slot) -> usize {
         self.entry(slot).weight.bytes
     }
 
     pub(super) fn may_evict(&self, row: &Row) -> bool {
         match self.policy {
+            _ if row.content.is_blessed() => false,
             EvictionPolicy::AllKeys(_) => true,
             // Nothing else would ever remove the record of a content type.
             _ if row.key.database().is_hidden() => true,
@@ -288,7 +308,8 @@ impl Table {
         let is_free = |slot: &Slot| !is_locked(&self.row(*slot).key);
         let preferred = match order {
             EvictionOrder::EarliestExpiry => {
-                self.expiring.iter().map(|(_, slot)| *slot).take(PASSED_MAX).find(is_free)
+                let earliest = self.expiring.iter().map(|(_, slot)| *slot).take(PASSED_MAX);
+                earliest.filter(|slot| self.may_evict(self.row(*slot))).find(is_free)
             }
             EvictionOrder::Random if self.oldest != NO_SLOT => {
                 let drawn = (0..PASSED_MAX).map(|_| rand::random_range(0..self.slots.len()));

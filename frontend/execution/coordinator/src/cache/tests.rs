@@ -302,3 +302,19 @@ async fn a_demotion_empties_the_caches() {
     assert_eq!(coordinator.get(key("k")).await, Ok(None));
     assert_eq!(coordinator.set(key("k"), large(None)).await, Err(OpError::ReadOnly));
 }
+
+#[tokio::test]
+async fn a_survey_finds_the_keys_of_its_own_cache() {
+    let shard = Shard::new("allkeys-lru").await;
+    for name in ["page:1", "page:2", "other"] {
+        shard.set(key(name), large(None)).unwrap();
+    }
+    shard.set(key("page:3").within(OTHER_CACHE), large(None)).unwrap();
+    let survey = shard.coordinator.engine().survey(CACHE, crate::space::Survey::new(b"", None));
+    let space = survey.await.unwrap().finish();
+    assert_eq!((space.total.keys, space.is_estimate), (3, false));
+    assert_eq!(
+        Vec::from_iter(space.groups().map(|it| (&it.prefix[..], it.tally.keys))),
+        [(&b"page:"[..], 2)]
+    );
+}

@@ -45,6 +45,10 @@ impl CacheEngine {
         }
     }
 
+    pub(crate) fn is_open(&self) -> bool {
+        self.state.lock().phase.is_ok()
+    }
+
     /// Refuses the operations that have waited for their keys for `slow-timeout`.
     fn refuse_late(&self) {
         self.with(|state| {

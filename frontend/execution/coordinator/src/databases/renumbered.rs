@@ -243,6 +243,9 @@ impl Renumbered {
 
     /// See [`crate::engine::Listings::survey`].
     pub fn survey(&self, shown: Database, survey: Survey) -> BoxFuture<'static, Result<Survey, SurveyError>> {
+        if let Some(cache) = self.cache_of(shown).cloned() {
+            return Box::pin(async move { Ok(cache.survey(shown, survey).await?) });
+        }
         let Layout { numbering, retired, .. } = self.numbering.layout();
         match numbering.stored(shown) {
             database if retired.contains(&database) => Box::pin(std::future::ready(Ok(survey))),

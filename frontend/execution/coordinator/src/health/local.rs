@@ -134,6 +134,8 @@ mod tests {
             assert_eq!(cause, "`/opt/tercet recover --data-dir '/my data'` is the way out");
             // Certificates belong to no data directory, and an import runs at the other site.
             let others = remedy.replace("`tercet certs", "").replace("`tercet import", "");
+            // This is a schema, and no command.
+            let others = others.replace("`tercet_outbox.", "");
             assert!(!others.contains("`tercet") && !others.contains("`advertise`"), "{name:?}: {remedy}");
         }
     }

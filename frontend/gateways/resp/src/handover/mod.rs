@@ -141,7 +141,8 @@ impl Handover {
             let entry = TABLE.resolve(&words).ok()?;
             match words.get(1) {
                 Some(number) if entry.is(Property::SelectsDatabase) => parse_i64(number),
-                _ => (entry.name == "reset").then_some(0),
+                // That is RESET, which also selects database 0.
+                _ => entry.is(Property::EndsAllSubscriptions).then_some(0),
             }
         });
         let mut selected = selections.chain([saved.map_or(0, |saved| saved.database.into())]);

@@ -213,3 +213,21 @@ fn relayed_input_that_may_use_a_cache_is_recognized() {
     assert!(may_use("SET a 1\r\nSELECT 1\r\nPUBLISH c m\r\n", cache) && may_use("SET k 1\r\n", first));
     assert!(!may_use("SELECT 2\r\nSET k 1\r\nGET 1\r\n", cache));
 }
+
+#[tokio::test]
+async fn a_blessed_key_outlasts_overwrites_and_eviction_under_each_order() {
+    for policy in ["allkeys-lru", "allkeys-random", "volatile-ttl"] {
+        let server = server_with(|config| {
+            (config.cache_bytes_max, config.cache_policy) = (100_000, policy.parse().unwrap());
+        });
+        let (_, mut client) = clients(&server).await;
+        client
+            .play("SET kept 1 => OK\nBLESS SET kept NO-EVICT => 1\nSWAPDB 1 2 => OK\nSELECT 2 => OK\nSET kept 2 => OK\nSETEX kept 500 3 => OK")
+            .await;
+        for n in 0..50 {
+            client.ok(&format!("SET {n} {} EX 1000", "v".repeat(10_000))).await;
+        }
+        client.play("GET kept => 3\nBLESS SCAN 0 NO-EVICT => [0 [kept]]").await;
+        assert_ne!(info(&mut client, "tercet_cache_evicted_keys").await, "0");
+    }
+}

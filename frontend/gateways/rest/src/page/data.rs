@@ -20,13 +20,11 @@ pub(super) fn size_tile(out: &mut Html, status: &ClusterStatus) {
 }
 
 fn cache_tile(out: &mut Html, cache: &CacheStatus) {
-    let [bytes, bytes_max] =
-        [cache.bytes, cache.bytes_max].map(|bytes| ByteSize(bytes).display().si().to_string());
     html!(
         out,
         "<div class='card'><h2>Cache, not saved</h2><b>{}</b><small>of {} · database {} · keys: {} · hits: {}</small></div>",
-        bytes,
-        bytes_max,
+        size(cache.bytes),
+        size(cache.bytes_max),
         cache.databases,
         grouped(cache.keys),
         cache.hit_percent().map_or("–".to_owned(), |percent| format!("{percent:.1} %")),
@@ -36,10 +34,11 @@ fn cache_tile(out: &mut Html, cache: &CacheStatus) {
 /// Renders the number of keys, for a page that shows their size against its limit.
 pub(super) fn keys_tile(out: &mut Html, status: &ClusterStatus) {
     let (value, note) = match DataSize::of(status) {
-        Some(data) => (grouped(data.keys), "in all databases, as counted a few seconds ago"),
+        Some(data) => (grouped(data.keys), "in all durable databases, as counted a few seconds ago"),
         None => ("–".to_owned(), NOT_COUNTED),
     };
     html!(out, "<div class='card'><h2>Keys</h2><b>{}</b><small>{}</small></div>", value, note);
+    status.cache.iter().for_each(|cache| cache_tile(out, cache));
 }
 
 /// Renders the section in which the script shows what takes the space.

@@ -60,7 +60,7 @@ fn properties_that_steer_sessions_and_access_belong_to_the_intended_commands() {
         (Property::AllowedInScripts, "wait"),
         (Property::StartsStream, "monitor psubscribe ssubscribe subscribe"),
         (Property::OnDatabase(List), "keys"),
-        (Property::OnDatabase(Page), "scan"),
+        (Property::OnDatabase(Page), "bless|scan scan"),
         (Property::OnDatabase(Count), "dbsize"),
         (Property::OnDatabase(Sample), "randomkey"),
         (Property::OnDatabase(Flush), "flushdb"),

@@ -98,7 +98,7 @@ async fn an_earlier_releases_schema_without_rows_gets_an_empty_store() {
         client.batch_execute(&format!("TRUNCATE tercet.partition, tercet.proof; {history}")).await.unwrap();
         let (store, uuid) = filled(&database).await;
         assert_eq!(store.open().await.unwrap().identity.worker_uuid, uuid);
-        assert_eq!(count(&client, "schema_history").await, 19);
+        assert_eq!(count(&client, "schema_history").await, 21);
     }
 }
 

@@ -426,7 +426,8 @@ mod tests {
     }
 
     fn scan_of(ahead: Vec<ListedKey>, next: Option<RowId>, count: usize) -> Scan {
-        let options = Options { pattern: None, count, type_name: None, viewer: Viewer::default() };
+        let options =
+            Options { pattern: None, count, type_name: None, only_blessed: false, viewer: Viewer::default() };
         let (filter, began) = (KeyFilter::default(), Instant::now());
         let page = KeyPage { keys: ahead, next };
         let ahead = Some(Ahead::new(page, filter.clone(), began));

@@ -131,6 +131,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         COUNT,
         |g, value| g.scripting.running().set_threshold_ms(parsed(value)),
     ),
+    fixed("cache-databases", |g| g.hub().cache_databases().to_string()),
     live("client-output-buffer-limit", buffer_limits, Other(syntax::buffer_limits), set_buffer_limits),
     pinned(
         "client-query-buffer-limit",
@@ -138,7 +139,6 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         Memory,
         "it follows from the size of values, a setting of the frontend",
     ),
-    fixed("cache-databases", |g| g.hub().cache_databases().to_string()),
     fixed("cluster-enabled", |g| yes_no(g.is_cluster())),
     fixed("databases", |g| g.config.databases.to_string()),
     fixed("dbfilename", |_| save_history::FILE_NAME.to_owned()),
