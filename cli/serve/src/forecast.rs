@@ -1,4 +1,4 @@
-//! Finds out how a start would go, for `tercet doctor serve`. It takes no lock, and changes nothing.
+//! Finds out how a start would go, for `tercet doctor serve` and before a change of the URL. It takes no lock, and changes nothing.
 
 use tercet_config::Config;
 use tercet_frontend::Standing;
@@ -12,6 +12,8 @@ use super::note::{Environment, Note};
 
 pub struct Forecast {
     pub start: Start,
+    /// Whether some process has served a store in this schema before.
+    pub has_store: bool,
     /// The limit on the schema's bytes that would apply.
     pub bytes_max: u64,
     /// The frontend's settings, with the values that the store keeps.
@@ -57,7 +59,7 @@ impl Forecast {
                 Start::Fails(reasons)
             }
         };
-        Ok(Self { start, bytes_max, config, database })
+        Ok(Self { start, has_store: note.is_some(), bytes_max, config, database })
     }
 
     /// Returns the limits that a store of this `fullness` would put on its keys. It does not know of CONFIG SET.

@@ -18,6 +18,7 @@ use tercet_serve::{EarlierLife, Settings, WORKER_THREAD};
 use tercet_worker::SchemaName;
 use tercet_worker::sole::{BYTES_MAX_DEFAULT, Sole};
 
+use self::rotation::Rotation;
 use crate::memory::Pages;
 use crate::role::{self, Launch};
 use crate::settings::serve::{ServeRole, ServeSettings};
@@ -84,24 +85,30 @@ pub(crate) fn run(ServeArgs { settings, launch, earlier_life }: ServeArgs) -> an
         if earlier_life.is_none() && !output::is_json() {
             output::message(&banner(&worker.schema, &sole.database(), bytes_max));
         }
-        let ending = shutdown.child_token();
-        if let Some(file) = url_file {
-            let (new_url, ending) = (rotation::new_url(file, worker.clone()), ending.clone());
-            tokio::spawn(Box::pin(async move {
-                new_url.await;
-                tracing::info!(
-                    "`postgres-file` has a new URL, so this process closes all connections and begins again"
-                );
-                ending.cancel();
-            }));
-        }
+        let rotation = url_file.map(|file| Rotation {
+            file,
+            frontend: frontend.clone(),
+            worker: worker.clone(),
+            bytes_max,
+        });
+        let (ending, mut url) =
+            (shutdown.child_token(), rotation.as_ref().map(|it| it.worker.postgres.clone()));
         let outbox = crate::outbox::of(&frontend, Some(&worker))?;
         let settings = Settings { frontend, worker, outbox, beacon, bytes_max, metrics, announce };
-        let life = Box::pin(tercet_serve::live(settings, sole, earlier_life, &ending)).await?;
-        ended = Some(life).filter(|_| !shutdown.is_cancelled());
+        let mut life = Box::pin(tercet_serve::live(settings, sole, earlier_life, &ending));
+        let new_url = async { Some(Box::pin(rotation?.new_url()).await) };
+        let life = tokio::select! {
+            life = &mut life => life?,
+            Some(new_url) = new_url => {
+                url = Some(new_url);
+                ending.cancel();
+                life.await?
+            }
+        };
+        ended = (!shutdown.is_cancelled()).then_some((life, url));
         Ok(())
     })?;
-    ended.map_or(Ok(()), |life| Err(again::begin(&life)))
+    ended.map_or(Ok(()), |(life, url)| Err(again::begin(&life, url)))
 }
 
 fn banner(schema: &SchemaName, database: &str, bytes_max: Option<u64>) -> String {

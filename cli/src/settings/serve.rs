@@ -28,6 +28,8 @@ const LOG: &str = "info,refinery_core=warn,tercet_cluster=warn,tercet_links=warn
                    tercet_frontend::lifecycle::tenure=warn,tercet_worker=warn,tercet_worker::sole=info";
 const BYTES_MAX: &str = "database-bytes-max";
 const URL_FILE: &str = "postgres-file";
+/// The variable in which a process that replaces itself keeps the last URL from that file that it could use.
+pub(crate) const CHECKED_URL: &str = "TERCET_CHECKED_URL";
 
 #[derive(Clone, Debug)]
 pub(crate) struct ServeRole;
@@ -185,7 +187,7 @@ fn choose_database(r: &mut Reader<'_>, mut words: Vec<String>, file: Option<&Pat
     if let Some(file) = file {
         if url.is_some() || r.is_set("postgres") {
             r.problem(format!("the database is given twice: directly, and in `{URL_FILE}`"));
-        } else if let Some(text) = r.secret_in(URL_FILE, file) {
+        } else if let Some(text) = r.environment.set(CHECKED_URL).or_else(|| r.secret_in(URL_FILE, file)) {
             r.flags.insert("postgres".to_owned(), text.trim().to_owned());
         }
         return;

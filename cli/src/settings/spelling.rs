@@ -10,9 +10,10 @@ use super::serve::ServeRole;
 use super::{Environment, Problems, Reader, keys, variable};
 
 /// The options of other commands that have a variable and are no setting of a role, in kebab case.
-const OPTIONS: [&str; 15] = [
+const OPTIONS: [&str; 16] = [
     "cacert",
     "cert",
+    "checked-url",
     "config",
     "data-dir",
     "earlier-life",

@@ -21,26 +21,36 @@ async fn a_new_url_in_the_file_is_used_once_the_database_accepts_it() {
 
     let mut client = Client::connect(pair[0].resp).await;
     let rotated = database.url.replace(&format!("{ROLE}:"), "rotated:");
-    for (text, cause) in [("", "the file is empty"), (&*rotated, "rotated")] {
+    let unused = Database::create(&server).await.url;
+    for (text, cause) in [("", "the file is empty"), (&*unused, "holds no store"), (&*rotated, "rotated")] {
         std::fs::write(&file, text).unwrap();
         eventually(cause, async || pair.iter().all(|it| it.log().contains(cause)).then_some(())).await;
         assert_eq!(flatten(&client.command("GET kept").await), ["1"]);
     }
 
+    let is_served = async || {
+        for serve in &pair {
+            let read =
+                async || send(Rest::new(serve.rest).request(reqwest::Method::GET, "/v1/kv/kept")).await;
+            eventually("the key is served at the same port", async || {
+                read().await.ok().filter(|it| it.text() == "1")
+            })
+            .await;
+        }
+    };
+    // The next life keeps the former URL too.
+    let former = format!("FROM pg_stat_activity WHERE usename = '{ROLE}'");
+    execute(&server, &format!("SELECT pg_terminate_backend(pid) {former}")).await;
+    eventually("the lock is lost", async || pair[0].log().contains("begins again").then_some(())).await;
+    is_served().await;
+
     let role = format!("CREATE ROLE rotated IN ROLE {ROLE}, pg_signal_backend");
     for statement in [&role, &format!("ALTER ROLE rotated SET role = {ROLE}"), "ALTER ROLE rotated LOGIN"] {
         execute(&server, statement).await;
     }
-    let former = format!("SELECT FROM pg_stat_activity WHERE usename = '{ROLE}'");
-    eventually("the former login has ended", async || (execute(&server, &former).await == 0).then_some(()))
-        .await;
-    for serve in &pair {
-        let read = async || send(Rest::new(serve.rest).request(reqwest::Method::GET, "/v1/kv/kept")).await;
-        eventually("the key is served at the same port", async || {
-            read().await.ok().filter(|it| it.text() == "1")
-        })
-        .await;
-    }
+    let has_ended = async || (execute(&server, &format!("SELECT {former}")).await == 0).then_some(());
+    eventually("the former login has ended", has_ended).await;
+    is_served().await;
     for serve in pair {
         serve.stop().await;
     }
