@@ -1,5 +1,5 @@
-//! One attempt to run some SQL transactions, in order, as one transaction of Tercet. Their receipts are a part of it, so
-//! an attempt can always be repeated.
+//! One attempt to run some SQL transactions, in order, as one transaction of Tercet, or as several if they write to
+//! caches. Each stores their receipts too, so an attempt can always be repeated.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,7 +40,8 @@ pub(crate) fn partition_of(rows: &[Row]) -> PartitionId {
     rows.iter().find_map(slot).map_or(PartitionId::MIN, PartitionId::of_slot)
 }
 
-/// The reason why an attempt has failed, by what may help.
+/// The reason why an attempt has failed, by what may help. It speaks of the step that has failed: earlier commits of the
+/// same attempt stay.
 #[derive(Debug)]
 pub(crate) enum Setback {
     /// The store cannot take the batch at present, and has not applied it.

@@ -59,7 +59,7 @@ impl Division {
 pub(crate) struct Debts(Mutex<BTreeMap<TransactionId, Option<Outcome>>>);
 
 impl Debts {
-    /// Records that a transaction with such commands had no receipt.
+    /// Records that a transaction's commands are owed: it had no receipt, or they only delete.
     pub(crate) fn incur(&self, transaction: TransactionId) {
         self.0.lock().entry(transaction).or_default();
     }

@@ -12,7 +12,7 @@
 //! | `polls` | when to poll, and for which transactions |
 //! | `relay` | the loop above, and its answers to errors |
 //! | `batch` | one attempt to run some SQL transactions as one transaction of Tercet |
-//! | `caches` | the commands for caches, which run after that |
+//! | `caches` | the commands for caches, which run just before or after that |
 //! | `receipts` | the stored record of the transactions that have run |
 //! | `progress` | metrics and symptoms |
 
