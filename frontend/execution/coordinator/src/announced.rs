@@ -59,7 +59,12 @@ impl Coordinator {
             value_detail
         };
         let (responder, answer) = Answer::channel(self.engine.waiting(&[key.database()]));
-        let reads = if hook.saves_old_value(&key) { ValueDetail::Whole } else { value_detail };
+        let reads = match value_detail {
+            _ if hook.saves_old_value(&key) => ValueDetail::Whole,
+            // A cache finishes a write under its mutex, where the write could not begin again. Its reads cost little.
+            ValueDetail::Blind if self.is_cache(key.database()) => ValueDetail::Outline,
+            _ => value_detail,
+        };
         let mut update = Box::new(Announced {
             key: key.clone(),
             decide,

@@ -135,8 +135,13 @@ mod tests {
 
     #[tokio::test]
     async fn an_overwrite_that_has_begun_unread_keeps_a_blessing_that_gets_ahead_of_it() {
-        for line in ["set k new", "mset k new other 1"] {
+        let lines = ["set k new", "mset k new other 1"];
+        for (line, caches) in
+            lines.into_iter().flat_map(|line| [(line, &[][..]), (line, &[Database::ZERO][..])])
+        {
             let (_gate, coordinator) = engine();
+            let (coordinator, _) =
+                coordinator.with_test_caches(caches, 1 << 20, "allkeys-lru".parse().unwrap());
             run_line(&coordinator, "set k old").await;
             let holder = coordinator.begin(vec![key("k")]).await.unwrap();
             let mut overwrite = start(&coordinator, call(line)).unwrap();
@@ -147,7 +152,7 @@ mod tests {
             assert_eq!(
                 content(&coordinator, "k").await,
                 Some(Content::string("new", None).blessed(true)),
-                "{line}"
+                "{line} with the caches {caches:?}"
             );
         }
     }
