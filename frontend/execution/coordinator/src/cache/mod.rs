@@ -201,9 +201,10 @@ impl CacheEngine {
         self.with(|state| {
             // A blessing outlasts the value, so such a key has to be read first.
             (self.is_clear(state, key) && !state.table.is_blessed(&row.key)).then(|| {
+                let bytes_before = state.table.bytes();
                 self.store(state, [row])?;
                 announce();
-                self.evict(state, usize::MAX);
+                self.make_room(state, bytes_before);
                 Ok(())
             })
         })
@@ -304,6 +305,7 @@ impl CacheEngine {
         let writes = !changes.is_empty();
         let rows: Result<Vec<Row>, OpError> = changes.into_iter().map(own).collect();
         self.with(|state| {
+            let bytes_before = state.table.bytes();
             match state.phase.clone().and(rows).and_then(|rows| self.store(state, rows)) {
                 Ok(_) => self.answer(state, move |proof| {
                     done(if writes { proof.map_err(uncertain) } else { proof }.map_err(CommitError::from));
@@ -311,7 +313,7 @@ impl CacheEngine {
                 Err(error) => done(Err(error.into())),
             }
             self.end(state, id);
-            self.evict(state, usize::MAX);
+            self.make_room(state, bytes_before);
         });
     }
 
@@ -329,6 +331,7 @@ impl CacheEngine {
                 self.answer(state, move |proof| done.answer(proof.map(|()| found)));
             }
             Op::Write(WriteOp { key, blind, mut update }) => {
+                let bytes_before = state.table.bytes();
                 let current = if blind { None } else { self.look_up(state, &key, now) };
                 let (ballot, writes) = match update.apply(current.as_deref(), now) {
                     Change::Keep => (current.map_or(Ballot::ZERO, |row| row.ballot), false),
@@ -344,7 +347,7 @@ impl CacheEngine {
                     let proof = if writes { proof.map_err(uncertain) } else { proof };
                     update.finish(proof.map(|()| Written { ballot, ..Written::default() }));
                 });
-                self.evict(state, usize::MAX);
+                self.make_room(state, bytes_before);
             }
         }
     }
@@ -392,7 +395,7 @@ impl CacheEngine {
     }
 
     /// Stores all rows, each of another key, and returns their ballot. Stores none if eviction could not make room for
-    /// them. The caller must [evict](Self::evict) afterwards.
+    /// them. The caller must [make that room](Self::make_room) afterwards.
     fn store(&self, state: &mut State, rows: impl IntoIterator<Item = Row>) -> Result<Ballot, OpError> {
         let table = &mut state.table;
         let (mut added, mut replaced, mut kept) = (0, 0, table.kept_bytes());
@@ -421,9 +424,14 @@ impl CacheEngine {
         Ok(ballot)
     }
 
-    /// Evicts up to `count_max` keys while the table is above its limit. Returns whether it has evicted that many.
-    fn evict(&self, state: &mut State, count_max: usize) -> bool {
-        let bytes_max = self.bytes_max();
+    /// Evicts keys for a write, before which the table had `bytes_before`. An earlier surplus is left to the background,
+    /// because it can be half the table when another shard arrives.
+    fn make_room(&self, state: &mut State, bytes_before: usize) {
+        self.evict(state, self.bytes_max().max(bytes_before), usize::MAX);
+    }
+
+    /// Evicts up to `count_max` keys while the table has more than `bytes_max`. Returns whether it has evicted that many.
+    fn evict(&self, state: &mut State, bytes_max: usize, count_max: usize) -> bool {
         for _ in 0..count_max {
             if state.table.bytes() <= bytes_max {
                 return false;

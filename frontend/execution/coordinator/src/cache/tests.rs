@@ -205,6 +205,21 @@ async fn operations_wait_for_a_locked_key_in_their_order_and_not_for_ever() {
     assert!(shard.get(&key("b")).is_some());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_write_evicts_only_for_itself_when_the_limit_has_shrunk() {
+    let shard = Shard::new("allkeys-lru").await;
+    let (coordinator, keys) = (&shard.coordinator, || shard.coordinator.cache_status().unwrap().keys);
+    (0..10).for_each(|nth| shard.set(key(nth), large(None)).unwrap());
+    coordinator.open_cache_engines().fetch_add(1, Ordering::Relaxed);
+    shard.set(key("a"), large(None)).unwrap();
+    coordinator.try_write_cache(&key("b"), |_, _| Some((large(None), ()))).unwrap().unwrap();
+    let transaction = coordinator.begin(vec![key("c")]).await.unwrap();
+    transaction.commit(vec![(key("c"), Change::Write(large(None)))]).await.unwrap();
+    assert_eq!(keys(), 10);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_eq!(keys(), 5);
+}
+
 #[tokio::test]
 async fn a_locked_key_is_not_evicted() {
     let shard = Shard::new("allkeys-lru").await;

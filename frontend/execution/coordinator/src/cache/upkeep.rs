@@ -109,7 +109,9 @@ impl Coordinator {
             let chores = async {
                 loop {
                     // The limit shrinks when another shard arrives.
-                    while cache.with(|state| cache.expire_due(state) || cache.evict(state, SLICE_KEYS)) {
+                    while cache.with(|state| {
+                        cache.expire_due(state) || cache.evict(state, cache.bytes_max(), SLICE_KEYS)
+                    }) {
                         tokio::task::yield_now().await;
                     }
                     cache.refuse_late();
