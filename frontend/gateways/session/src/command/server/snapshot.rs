@@ -120,7 +120,8 @@ pub(super) static SNAPSHOT: Spec = Spec {
             flags: &[Flag::NoScript, Flag::NoMulti, Flag::Loading, Flag::Stale],
             keys: Keys::NONE,
             tips: Tips::None,
-            summary: "Lets the connection's writes to different keys take effect in any order, which loads faster.",
+            summary: "Lets the connection's writes to different keys take effect in any order, which loads faster. \
+                      Writes to a cache are then refused.",
             run: Some(Handler::Session(unordered)),
             ..OWN
         },
