@@ -14,8 +14,8 @@ use crate::{KeyCounts, KeyPage, OpError, locking};
 pub(super) const SLICE_KEYS: usize = 500;
 /// The number of keys that a page of a listing looks at, if it is to return fewer.
 const EXAMINED_KEYS_MIN: usize = 1_000;
-/// The number of slots that a survey looks at before others get the mutex.
-const SURVEY_SLICE_SLOTS: usize = 8_192;
+/// The number of slots that a walk over the whole table looks at before others get the mutex.
+pub(super) const SLICE_SLOTS: usize = 8_192;
 /// The most small keys that a survey adds up. It samples a cache that has more.
 const SURVEYED_KEYS_MAX: usize = 200_000;
 
@@ -80,9 +80,9 @@ impl CacheEngine {
             true => Some(1),
             false => u64::from(hash).is_multiple_of(stride).then_some(stride),
         };
-        for first in (0..slots).step_by(SURVEY_SLICE_SLOTS) {
+        for first in (0..slots).step_by(SLICE_SLOTS) {
             let drawn = self.with(|State { table, .. }| {
-                let keys = table.in_slots(first, SURVEY_SLICE_SLOTS);
+                let keys = table.in_slots(first, SLICE_SLOTS);
                 Vec::from_iter(
                     keys.filter_map(|(row, bytes, hash)| Some((weight_of(bytes, hash)?, row.clone(), bytes))),
                 )

@@ -17,6 +17,7 @@ mod lease;
 mod lines;
 mod listings;
 mod status;
+mod swaps;
 mod table;
 #[cfg(test)]
 mod tests;

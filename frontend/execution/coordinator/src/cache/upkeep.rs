@@ -107,6 +107,7 @@ impl Coordinator {
             let Some(cache) = self.engine.cache.as_deref() else { return std::future::pending().await };
             let _tenure = Tenure(cache);
             let chores = async {
+                let mut known_swaps = 0;
                 loop {
                     // The limit shrinks when another shard arrives.
                     while cache.with(|state| {
@@ -115,6 +116,10 @@ impl Coordinator {
                         tokio::task::yield_now().await;
                     }
                     cache.refuse_late();
+                    let swaps = cache.numbering.changes();
+                    if std::mem::replace(&mut known_swaps, swaps) != swaps {
+                        cache.reschedule_elements().await;
+                    }
                     export(cache.status());
                     sleep(INTERVAL).await;
                 }

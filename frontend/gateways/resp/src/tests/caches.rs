@@ -70,6 +70,24 @@ async fn no_command_of_a_cache_reaches_the_durable_engine() {
 }
 
 #[tokio::test]
+async fn fields_and_members_expire_unread_after_a_swap() {
+    for (write, swap) in [
+        ("HSETEX k PX 300 FIELDS 1 f v => 1", "SWAPDB 1 2 => OK"),
+        ("SADDEX k PX 300 MEMBERS 1 m => 1", "MULTI => OK\nSWAPDB 1 2 => QUEUED\nEXEC => [OK]"),
+    ] {
+        let server = server_with(|_| {});
+        let (mut listener, mut writer) = clients(&server).await;
+        writer.ok("CONFIG SET notify-keyspace-events KA").await;
+        listener.answer("SUBSCRIBE __keyspace@2__:k").await;
+        writer.play(write).await;
+        writer.play(swap).await;
+        tokio::spawn(Box::pin(tercet_runner::reaper::run(server.gateway.coordinator.clone())));
+        assert!(listener.next_answer().await.ends_with("expired]"), "{write}");
+        assert_eq!(listener.next_answer().await, "[message __keyspace@2__:k del]");
+    }
+}
+
+#[tokio::test]
 async fn what_would_mix_a_cache_and_a_durable_database_is_refused_whole() {
     let server = server_with(|_| {});
     let (mut durable, mut cached) = clients(&server).await;
