@@ -70,6 +70,21 @@ async fn no_command_of_a_cache_reaches_the_durable_engine() {
 }
 
 #[tokio::test]
+async fn a_loaded_script_serves_a_cache_after_a_takeover_for_one_read() {
+    let server = server_with(|_| {});
+    let (_, mut client) = clients(&server).await;
+    let sha = client.answer("SCRIPT LOAD \"return 7\"").await;
+    let successor = server.restarted();
+    let (_, mut client) = clients(&successor).await;
+    client.play("GET k => nil").await;
+    let submitted = successor.engine.submitted();
+    for _ in 0..3 {
+        client.play(&format!("EVALSHA {sha} 1 k => 7")).await;
+    }
+    assert_eq!(successor.engine.submitted(), submitted + 1);
+}
+
+#[tokio::test]
 async fn fields_and_members_expire_unread_after_a_swap() {
     for (write, swap) in [
         ("HSETEX k PX 300 FIELDS 1 f v => 1", "SWAPDB 1 2 => OK"),
