@@ -46,7 +46,7 @@ use self::moving::Moving;
 use super::output::{OUTPUT_BYTES_MAX, Output, can_fit, is_overdrawn};
 use super::push::{Pusher, send_before_reply};
 use super::scanner::{Limits, Scanner};
-use super::socket::{PIPELINE_TOO_LONG, READ_BYTES, Transport, read_into};
+use super::socket::{LONG_READ_BYTES, PIPELINE_TOO_LONG, READ_BYTES, Transport, read_into, read_up_to};
 
 /// The maximum number of bytes of input that are read while a command of the connection is blocked. Reading
 /// goes on because the client may have to finish sending before it can end the wait, and because a client
@@ -361,7 +361,14 @@ impl<S: Transport> Connection<S> {
         if call.muted {
             return;
         }
-        let Some(mut memory) = memory else { return encode(&reply, version, &mut self.output.buf) };
+        let Some(mut memory) = memory else {
+            if bytes > SMALL_REPLY_BYTES && self.dispatcher.session.is_in_cache() {
+                // A cache has the replies of a whole pipeline ready at once.
+                let unstarted = self.held.as_ref().map_or(0, |held| 1 + held.behind);
+                self.output.make_room(bytes, self.dispatcher.pipeline.len() + unstarted);
+            }
+            return encode(&reply, version, &mut self.output.buf);
+        };
         memory.set(bytes);
         self.long_reply = Some(Box::new(LongReply {
             is_streamed: !can_fit(&reply),
@@ -591,7 +598,12 @@ impl<S: Transport> Connection<S> {
         if self.intake.poll_read(cx, all_input.passes(), all_input.is_crowded()).is_pending() {
             return false;
         }
-        match read_into(&mut self.stream, &mut self.input, cx) {
+        // The commands of a cache start at once, so little of a long read stays in the input.
+        let session = &self.dispatcher.session;
+        let is_prompt =
+            session.is_in_cache() && session.authenticated && self.held.is_none() && !all_input.is_crowded();
+        let bytes_max = if is_prompt { LONG_READ_BYTES } else { READ_BYTES };
+        match read_up_to(bytes_max, &mut self.stream, &mut self.input, cx) {
             Poll::Pending => {
                 self.has_caught_up = self.held.is_none() && self.input.is_empty();
                 false

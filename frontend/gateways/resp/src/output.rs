@@ -99,7 +99,20 @@ impl Output {
     }
 
     pub fn is_full(&self) -> bool {
-        self.buf.len() >= if self.is_tight { TIGHT_BYTES_MAX } else { OUTPUT_BYTES_MAX }
+        self.buf.len() >= self.bytes_max()
+    }
+
+    fn bytes_max(&self) -> usize {
+        if self.is_tight { TIGHT_BYTES_MAX } else { OUTPUT_BYTES_MAX }
+    }
+
+    /// Makes room for a reply of `bytes`. If the buffer has to grow for that, it also gets room for as many of `further`
+    /// such replies as it may take, because each growth copies all that it has.
+    pub fn make_room(&mut self, bytes: usize, further: usize) {
+        if self.buf.capacity() - self.buf.len() < bytes {
+            let allowed = self.bytes_max().saturating_sub(self.buf.len());
+            self.buf.reserve(bytes + bytes.saturating_mul(further).min(allowed));
+        }
     }
 
     /// Whether some of the output has had to wait for the client.
@@ -211,6 +224,23 @@ mod tests {
             headroom.set_resident(resident);
             output.fit_to(&ledger_within(&headroom));
             assert_eq!(output.is_full(), is_full);
+        }
+    }
+
+    #[test]
+    fn the_buffer_grows_once_for_a_pipeline_of_long_replies_and_stays_within_its_limit() {
+        const BYTES: usize = 50_000;
+        for count in [1, 16, 1_000] {
+            let (mut output, mut capacities) = (Output::default(), Vec::new());
+            for further in (0..count).rev() {
+                if !output.is_full() {
+                    output.make_room(BYTES, further);
+                    output.buf.extend_from_slice(&vec![0; BYTES]);
+                    capacities.push(output.buf.capacity());
+                }
+            }
+            capacities.dedup();
+            assert_eq!(capacities, [(count * BYTES).min(OUTPUT_BYTES_MAX + BYTES)]);
         }
     }
 

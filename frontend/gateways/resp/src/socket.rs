@@ -27,8 +27,10 @@ use tercet_session::abandonment::{Ahead, GivenUp, StaleInput};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
-/// The number of bytes that one read takes from a stream at most.
+/// The number of bytes that one read usually takes from a stream at most.
 pub(crate) const READ_BYTES: usize = 32 * 1024;
+/// That number for a client whose commands will not have to wait. One read then has room for a cached page.
+pub(crate) const LONG_READ_BYTES: usize = 128 * 1024;
 /// The last reply of a client that has exceeded the [`read_ahead_budget`].
 pub const PIPELINE_TOO_LONG: &str = "BUSY too many commands were sent without reading their replies; \
      this command and all later ones were not run";
@@ -56,7 +58,7 @@ const LOOK_AHEAD_BYTES_MAX: usize = 16 * 1024 * 1024;
 const CHUNK_OVERHEAD_BYTES: usize = 2 * size_of::<BytesMut>();
 
 thread_local! {
-    static READ_BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_BYTES].into());
+    static READ_BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; LONG_READ_BYTES].into());
 }
 
 /// Creates the budget for the input that the sockets of one frontend have read ahead. The first
@@ -411,8 +413,18 @@ pub fn read_into<S: AsyncRead + Unpin>(
     input: &mut BytesMut,
     cx: &mut Context<'_>,
 ) -> Poll<io::Result<usize>> {
+    read_up_to(READ_BYTES, stream, input, cx)
+}
+
+/// Reads like [`read_into`], but up to `bytes_max`, which must not exceed [`LONG_READ_BYTES`].
+pub(crate) fn read_up_to<S: AsyncRead + Unpin>(
+    bytes_max: usize,
+    stream: &mut S,
+    input: &mut BytesMut,
+    cx: &mut Context<'_>,
+) -> Poll<io::Result<usize>> {
     READ_BUFFER.with_borrow_mut(|scratch| {
-        let mut buf = ReadBuf::new(scratch);
+        let mut buf = ReadBuf::new(&mut scratch[..bytes_max]);
         let polled = Pin::new(stream).poll_read(cx, &mut buf);
         input.extend_from_slice(buf.filled());
         polled.map_ok(|()| buf.filled().len())

@@ -85,6 +85,18 @@ async fn a_loaded_script_serves_a_cache_after_a_takeover_for_one_read() {
 }
 
 #[tokio::test]
+async fn a_pipeline_of_long_values_is_stored_and_returned_in_order() {
+    let server = server_with(|_| {});
+    let (_, mut client) = clients(&server).await;
+    let values = Vec::from_iter(('a'..='x').map(|letter| letter.to_string().repeat(50_000)));
+    let sets = values.iter().enumerate().map(|(nth, value)| frame('*', &format!("SET {nth} {value}")));
+    let gets = (0..values.len()).map(|nth| format!("GET {nth}\r\n"));
+    client.send(String::from_iter(sets.chain(gets))).await;
+    client.expect("+OK\r\n".repeat(values.len())).await;
+    client.expect(String::from_iter(values.iter().map(|value| format!("$50000\r\n{value}\r\n")))).await;
+}
+
+#[tokio::test]
 async fn fields_and_members_expire_unread_after_a_swap() {
     for (write, swap) in [
         ("HSETEX k PX 300 FIELDS 1 f v => 1", "SWAPDB 1 2 => OK"),
