@@ -90,8 +90,7 @@ struct App {
     requests: RequestMetrics,
     /// The permits that limit how many listings run at once.
     listings: Arc<Semaphore>,
-    /// The permits that limit how many surveys of the space run at once.
-    surveys: Semaphore,
+    surveys: space::SurveyLine,
     /// The permits that limit how many change feeds are open at once.
     feeds: Arc<Semaphore>,
     /// The permits for receiving large request bodies. Redis clients have a separate pool, because they keep
@@ -122,7 +121,7 @@ impl App {
             process,
             requests: RequestMetrics::new(),
             listings: Arc::new(Semaphore::new(listing::LISTINGS_MAX)),
-            surveys: Semaphore::new(space::SURVEYS_MAX),
+            surveys: space::SurveyLine::new(),
             feeds: Arc::new(Semaphore::new(v1::changes::FEEDS_MAX)),
             record_writes: RecordWrites::default(),
             heads: Heads::default(),

@@ -6,8 +6,9 @@ use futures_util::future::try_join_all;
 use http::Uri;
 use serde::{Deserialize, Serialize};
 use tercet_common::{Database, Key, PARTITIONS, PartitionId};
-use tercet_coordinator::OpError;
+use tercet_coordinator::pools::{Pool, PoolPermit};
 use tercet_coordinator::space::{PREFIX_BYTES_MAX, Rights, Space, Survey, SurveyError};
+use tercet_coordinator::{Busy, OpError};
 use utoipa::ToSchema;
 
 use super::caller::Caller;
@@ -18,8 +19,29 @@ use super::problem::{Kind, Problem};
 use super::v1::value::Type;
 
 /// The most surveys that run at once, which bounds their memory. Each shard's part counts as one.
-pub(super) const SURVEYS_MAX: usize = 4;
+const RUNNING_MAX: usize = 4;
+/// The most surveys that wait for those. It has room for the parts of all shards.
+const WAITING_MAX: usize = 64;
 const PREFIXES_SHOWN: usize = 30;
+
+/// The surveys of one frontend that run, and those that wait for their turn.
+pub(super) struct SurveyLine {
+    admitted: Pool,
+    running: Pool,
+}
+
+impl SurveyLine {
+    pub(super) fn new() -> Self {
+        let pool = |places| Pool::new(places, Busy::Listings);
+        Self { admitted: pool(RUNNING_MAX + WAITING_MAX), running: pool(RUNNING_MAX) }
+    }
+
+    /// Waits for a turn, which lasts until the result is dropped. Fails if the line is full, or stands still.
+    async fn enter(&self) -> Result<[PoolPermit; 2], OpError> {
+        let admission = self.admitted.try_enter().ok_or(OpError::Busy(Busy::Listings))?;
+        Ok([admission, self.running.enter_in_time().await?])
+    }
+}
 
 /// The number and the size of the keys with a prefix. A key's size is what MEMORY USAGE and `maxmemory` count.
 #[derive(Serialize, ToSchema)]
@@ -73,7 +95,7 @@ pub(super) async fn survey(caller: Caller, target: Uri) -> Result<Response, Prob
     let (prefix, database) = (permitted_prefix(&caller, &target)?, caller.app.database(&target)?);
     let rights = rights(&caller, database);
     let surveyed = async {
-        let _turn = caller.app.surveys.acquire().await;
+        let _turn = caller.app.surveys.enter().await?;
         Ok(caller.coordinator().engine().survey(database, Survey::new(&prefix, rights)).await)
     };
     let space = caller.elsewhere(surveyed).await??.finish();
@@ -154,5 +176,25 @@ impl From<SurveyError> for Problem {
             SurveyError::Unserved(error) => error.into(),
             SurveyError::Worker { .. } => Self::new(Kind::WorkerFailed, error.to_string()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_survey_is_refused_while_too_many_wait() {
+        let line = SurveyLine::new();
+        let mut running = try_join_all([(); RUNNING_MAX].map(|()| line.enter())).await.unwrap();
+        let mut waiting = Vec::from_iter((0..WAITING_MAX).map(|_| line.enter().boxed()));
+        assert!(waiting.iter_mut().all(|survey| survey.now_or_never().is_none()));
+        assert_eq!(line.enter().await.err(), Some(OpError::Busy(Busy::Listings)));
+
+        running.pop();
+        let _turn = waiting.remove(0).await.unwrap();
+        assert!(line.enter().now_or_never().is_none());
     }
 }
