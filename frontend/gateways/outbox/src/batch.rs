@@ -18,7 +18,7 @@ use tercet_session::gateway::Gateway;
 use tercet_session::outbox::{Checked, Obstacle, Sender};
 use tercet_table::slot_of;
 
-use crate::caches::{Debts, Division};
+use crate::caches::{CacheMulti, Debts, Division};
 use crate::receipts::{self, Outcome, Retention};
 use crate::{Row, TransactionId};
 
@@ -102,7 +102,15 @@ struct Part {
     work: Result<Program, Outcome>,
     /// The positions of the commands in that program.
     places: Vec<u32>,
-    writes_cache: bool,
+    /// The commands for caches that are owed if the program runs.
+    after: Option<CacheMulti>,
+}
+
+/// A SQL transaction whose commands have been checked. One that is refused has none.
+struct Candidate<'a> {
+    transaction: &'a Transaction,
+    division: Division,
+    refusal: Option<Outcome>,
 }
 
 /// Runs the transactions that have no receipt yet, and returns the outcomes of all once they are durable.
@@ -114,8 +122,17 @@ pub(crate) async fn run(
     debts: Arc<Debts>,
 ) -> Result<Vec<Done>, Setback> {
     let mut sender = Sender::open(&gateway, &shard).await?;
-    let divided = Vec::from_iter(transactions.iter().map(|it| (it, Division::of(&sender, &it.rows))));
-    let groups = Vec::from_iter(divided.chunk_by(|(_, one), (_, next)| one.may_share_commit_with(next)));
+    let mut candidates = Vec::with_capacity(transactions.len());
+    for transaction in transactions.iter() {
+        let (division, refusal) = match check(&mut sender, transaction).await {
+            Ok(commands) => (Division::of(&sender, commands), None),
+            Err(refusal) => (Division::default(), Some(Outcome::refused(&refusal.line()))),
+        };
+        candidates.push(Candidate { transaction, division, refusal });
+    }
+    let shares =
+        |one: &Candidate<'_>, next: &Candidate<'_>| one.division.may_share_commit_with(&next.division);
+    let groups = Vec::from_iter(candidates.chunk_by_mut(shares));
     let mut all = Vec::with_capacity(transactions.len());
     for group in groups {
         all.extend(Box::pin(commit(&mut sender, &shard, group, retention, &debts)).await?);
@@ -127,31 +144,23 @@ pub(crate) async fn run(
 async fn commit(
     sender: &mut Sender,
     shard: &Arc<OwnShard>,
-    group: &[(&Transaction, Division)],
+    group: &mut [Candidate<'_>],
     retention: Retention,
     debts: &Arc<Debts>,
 ) -> Result<Vec<Done>, Setback> {
     sender.check_service()?;
-    let mut parts = Vec::with_capacity(group.len());
-    for (transaction, division) in group {
-        let work = match check(sender, transaction).await {
-            Ok(commands) => {
-                let is_durable = |place: &u32| division.durable.binary_search(place).is_ok();
-                let durable = (0..).zip(commands).filter_map(|(place, it)| is_durable(&place).then_some(it));
-                let durable = Vec::from_iter(durable);
-                Ok(sender.prepare(durable).await?)
-            }
-            Err(refusal) => Err(Outcome::refused(&refusal.line())),
+    let (mut parts, mut bytes) = (Vec::with_capacity(group.len()), 0);
+    for Candidate { transaction, division, refusal } in group.iter_mut() {
+        let (places, durable): (Vec<_>, Vec<_>) = std::mem::take(&mut division.durable).into_iter().unzip();
+        let work = match refusal.take() {
+            None => Ok(sender.prepare(durable).await?),
+            Some(refusal) => Err(refusal),
         };
-        parts.push(Part {
-            id: transaction.id,
-            receipts: names::outbox_receipts(transaction.partition),
-            work,
-            places: division.durable.clone(),
-            writes_cache: division.writes_cache,
-        });
+        let receipts = names::outbox_receipts(transaction.partition);
+        parts.push(Part { id: transaction.id, receipts, work, places, after: division.after.take() });
+        bytes += transaction.bytes;
     }
-    let (coordinator, bytes) = (&shard.coordinator, group.iter().map(|(it, _)| it.bytes).sum::<usize>());
+    let coordinator = &shard.coordinator;
     let _room = match bytes >= LARGE_WRITE_BYTES {
         true => Some(coordinator.clone().room_for_write(bytes).await),
         false => None,
@@ -159,17 +168,17 @@ async fn commit(
     // The preparation may have taken long, and a script is not found while its shard leaves.
     sender.check_service()?;
     let _guard = shard.enter().ok_or(Failure::from(OpError::MOVING))?;
-    for (nth, (transaction, division)) in group.iter().enumerate() {
-        if !division.cached.is_empty() && !division.writes_cache && parts[nth].work.is_ok() {
-            debts.incur(transaction.id);
-            debts.pay(sender, coordinator, transaction, &division.cached).await?;
+    for Candidate { transaction, division, .. } in group.iter() {
+        if let Some(commands) = &division.before {
+            debts.incur(transaction.id, commands);
+            debts.pay(sender, coordinator, transaction).await?;
         }
     }
     let program = program(parts, retention, debts.clone());
     let mut all = Box::pin(atomic::execute(coordinator.clone(), program)).await?.durable().await?;
-    for (done, (transaction, division)) in all.iter_mut().zip(group) {
-        if !division.cached.is_empty() && !done.outcome.is_refusal() {
-            done.outcome.extend(debts.pay(sender, coordinator, transaction, &division.cached).await?);
+    for (done, Candidate { transaction, .. }) in all.iter_mut().zip(group.iter()) {
+        if !done.outcome.is_refusal() {
+            done.outcome.extend(debts.pay(sender, coordinator, transaction).await?);
         }
     }
     Ok(all)
@@ -211,8 +220,8 @@ fn program(mut parts: Vec<Part>, retention: Retention, debts: Arc<Debts>) -> Pro
             let known = lists.get_mut(&part.receipts).and_then(|found| found.outcomes.get_mut(&part.id));
             let known = known.expect("each transaction was searched for");
             let is_new = known.is_none();
-            if is_new && part.writes_cache {
-                debts.incur(part.id);
+            if is_new && let Some(commands) = &part.after {
+                debts.incur(part.id, commands);
             }
             let outcome = match (known.take(), &mut part.work) {
                 (Some(outcome), _) => outcome,

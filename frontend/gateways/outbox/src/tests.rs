@@ -422,6 +422,22 @@ async fn no_command_overtakes_an_earlier_one_for_a_cache() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn commands_for_a_cache_run_although_a_flush_of_their_transaction_undoes_them() {
+    let rig = Rig::with_cache();
+    rig.commit_in(&[
+        (1, "SET n x"),
+        (2, "SET m 1"),
+        (1, "INCR n"),
+        (0, "FLUSHALL"),
+        (1, "LPUSH n a"),
+        (1, "SADD n a"),
+    ]);
+    rig.drained().await;
+    assert_eq!([rig.ask_in(1, "LRANGE n 0 -1").await, rig.ask_in(2, "DBSIZE").await], ["a", "0"]);
+    rig.assert_failed(&[("INCR", "not an integer"), ("SADD", "WRONGTYPE")]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_cached_key_is_deleted_before_the_job_of_its_transaction_is_seen() {
     let rig = Rig::with_cache();
     rig.ask_in(1, "SET page old").await;

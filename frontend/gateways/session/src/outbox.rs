@@ -38,7 +38,9 @@ pub fn accepts(entry: &Entry) -> bool {
 }
 
 /// A command that has passed [`Sender::check`].
+#[derive(Clone)]
 pub struct Checked {
+    pub reach: Reach,
     database: Database,
     entry: &'static Entry,
     words: Vec<Bytes>,
@@ -122,23 +124,32 @@ impl Sender {
         self.session.select(database);
         let permitted = self.session.permit(&self.gateway, entry, &words, log::Context::Multi);
         permitted.map_err(|denial| denial.error(&self.session.account.name))?;
-        Ok(Checked { database, entry, words })
+        Ok(Checked { reach: self.reach(database, entry, &words), database, entry, words })
     }
 
-    /// Returns what a command can change. One that [`Self::check`] refuses may get any answer.
-    pub fn reach(&self, database: i16, words: &[Bytes]) -> Reach {
+    /// Returns the commands that empty all caches, as a FLUSHALL that has been checked would.
+    pub fn flushes_of_caches(&self) -> impl Iterator<Item = Checked> {
+        let words = vec![Bytes::from_static(b"FLUSHDB")];
+        let entry = self.gateway.table.resolve(&words).expect("every table has FLUSHDB");
+        let flush = move |&database: &Database| Checked {
+            reach: Reach::CacheDeletion,
+            database,
+            entry,
+            words: words.clone(),
+        };
+        self.gateway.config.cache_databases.iter().map(flush)
+    }
+
+    fn reach(&self, database: Database, entry: &Entry, words: &[Bytes]) -> Reach {
         let is_cache = |number| self.database(number).is_some_and(|database| self.gateway.is_cache(database));
         let names_cache =
             |word: &Bytes| str::from_utf8(word).is_ok_and(|text| text.parse().is_ok_and(is_cache));
-        let Some(entry) = words.first().and_then(|_| self.gateway.table.resolve(words).ok()) else {
-            return Reach::Store;
-        };
         let keys = entry.spec.keys.0;
         match entry.database_operation() {
             Some(DatabaseOperation::FlushAll) => Reach::Everything,
             Some(DatabaseOperation::Swap) if words[1..].iter().all(names_cache) => Reach::Cache,
             Some(DatabaseOperation::Swap) => Reach::Store,
-            _ if !is_cache(database) || entry.is(Property::Publishes) => Reach::Store,
+            _ if !self.gateway.is_cache(database) || entry.is(Property::Publishes) => Reach::Store,
             Some(DatabaseOperation::Flush) => Reach::CacheDeletion,
             _ if !keys.is_empty() && keys.iter().all(|key| key.flags == KeyFlags::REMOVE) => {
                 Reach::CacheDeletion
