@@ -97,6 +97,30 @@ impl Application {
         }
     }
 
+    /// Commits a transaction at once, and returns its id.
+    fn commit_now(&self, run: &Run) -> i64 {
+        let (transaction, number, list) = (self.database.begin(), run.unique(), 0);
+        (0..2).for_each(|_| self.database.send(transaction, 0, &format!("RPUSH {} {number}", key(list))));
+        let last_sent_at = run.unique();
+        assert!(self.database.end(transaction, true));
+        let committed_at = run.unique();
+        let committed =
+            Committed { list, last_sent_at, committed_at, has_failing_command: false, is_lost: false };
+        self.committed.lock().insert(number, committed);
+        transaction.xid
+    }
+
+    /// Fails over to a replica that lags. Before any relay can poll, transactions then use all lost ids again, and one
+    /// more. A poll that builds on the last one finds only the later of them, and so runs those out of order.
+    async fn fail_over(&self, run: &Run) {
+        let backup = self.back_up(run);
+        self.commit_now(run);
+        sleep(millis(10.0, 1_000.0)).await;
+        let last_lost = self.commit_now(run);
+        self.restore(backup);
+        while self.commit_now(run) <= last_lost {}
+    }
+
     /// Judges the contents of one list.
     fn judge(&self, list: usize, pushed: &[u64]) -> Result<(), String> {
         let committed = self.committed.lock();
@@ -150,9 +174,7 @@ pub(super) async fn work(run: Arc<Run>) {
     let failovers = async {
         while !run.scenario.has_one_database && !run.scenario.faults.is_empty() {
             run.sleep_until_event(Duration::from_secs(4)).await;
-            let backup = application.back_up(&run);
-            sleep(millis(10.0, 1_000.0)).await;
-            application.restore(backup);
+            application.fail_over(&run).await;
         }
     };
     run.calm
