@@ -9,6 +9,7 @@ CREATE SCHEMA IF NOT EXISTS tercet_outbox;
 
 -- The commands that have yet to run. A transaction is named by xid and began_at together, because a restored database
 -- gives the same ids out again. The ids must rise in the order of the calls, so their sequence has no cache.
+-- A command is in words, or else in texts, which saves its sender the conversion.
 -- A vacuum must not truncate the table, since senders would wait for its lock.
 CREATE TABLE IF NOT EXISTS tercet_outbox.pending (
     xid bigint NOT NULL DEFAULT pg_current_xact_id()::text::bigint,
@@ -16,7 +17,8 @@ CREATE TABLE IF NOT EXISTS tercet_outbox.pending (
     id bigint GENERATED ALWAYS AS IDENTITY (CACHE 1),
     bytes integer NOT NULL,
     db smallint NOT NULL,
-    words bytea[] NOT NULL,
+    words bytea[],
+    texts text[],
     CONSTRAINT pending_pkey PRIMARY KEY (xid, id)
 ) WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 10000, vacuum_truncate = off);
 
@@ -32,66 +34,72 @@ CREATE TABLE IF NOT EXISTS tercet_outbox.failed (
     PRIMARY KEY (xid, id, began_at)
 );
 
--- The commands that may be sent, each with its number of words. As in Redis, a negative number is a least one.
-CREATE OR REPLACE FUNCTION tercet_outbox.arities() RETURNS jsonb LANGUAGE sql IMMUTABLE AS $$
+-- The claim of the store that runs the commands. Tercet writes it, and leaves the outbox alone if it is another store's.
+CREATE TABLE IF NOT EXISTS tercet_outbox.reader (
+    is_only_row boolean NOT NULL DEFAULT true CHECK (is_only_row),
+    name text NOT NULL,
+    claim text NOT NULL,
+    CONSTRAINT reader_pkey PRIMARY KEY (is_only_row)
+);
+
+-- The commands that may be sent. Bit n of a command's number is set if it may have n words, and bit 31 if it may have more.
+CREATE OR REPLACE FUNCTION tercet_outbox.lengths() RETURNS jsonb LANGUAGE sql IMMUTABLE AS $$
     SELECT '{
-@ARITIES@
+@LENGTHS@
     }'::jsonb
 $$;
 
+-- Tercet takes text as UTF-8. In a database with another encoding the sender converts it, since that may fail.
+CREATE OR REPLACE FUNCTION tercet_outbox.is_utf8() RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT pg_catalog.getdatabaseencoding() = 'UTF8'
+$$;
+
+CREATE OR REPLACE FUNCTION tercet_outbox.to_utf8(words text[]) RETURNS bytea[]
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN ARRAY(SELECT convert_to(word, 'UTF8') FROM unnest(words) AS word);
+END $$;
+
 -- Raises the error for a command that cannot be sent. Tercet checks every row again, so this only tells the caller early.
-CREATE OR REPLACE FUNCTION tercet_outbox.refuse(db integer, words bytea[], arity integer) RETURNS void
+CREATE OR REPLACE FUNCTION tercet_outbox.refuse(db integer, words bytea[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    lengths integer := tercet_outbox.lengths() -> lower(encode(words[1], 'escape') COLLATE "C");
 BEGIN
     IF words IS NULL OR db IS NULL OR array_position(words, NULL) IS NOT NULL THEN
         RAISE invalid_parameter_value USING MESSAGE = 'a command for Tercet cannot have NULL as an argument';
-    ELSIF arity IS NULL THEN
+    ELSIF lengths IS NULL THEN
         RAISE invalid_parameter_value USING
             MESSAGE = concat('the command "', left(encode(words[1], 'escape'), 64), '" cannot be sent through the outbox'),
             HINT = 'The outbox takes writes that never block, scripts and PUBLISH. Give each word as an argument of its own.';
     ELSIF db NOT BETWEEN 0 AND 16383 THEN
         RAISE invalid_parameter_value USING MESSAGE = concat('Tercet has no database ', db);
-    ELSIF cardinality(words) <> arity AND (arity > 0 OR cardinality(words) < -arity) THEN
+    ELSIF lengths & (1 << least(cardinality(words), 31)) = 0 THEN
         RAISE invalid_parameter_value USING
             MESSAGE = concat('wrong number of arguments for the command "', encode(words[1], 'escape'), '"');
     END IF;
     RAISE program_limit_exceeded USING
         MESSAGE = 'the commands of one transaction may have at most @BYTES_MAX@ bytes',
-        DETAIL = 'Each word counts 100 bytes more than it has.';
+        DETAIL = 'Each word counts about 100 bytes more than it has.';
 END $$;
 
--- The four ways to send a command repeat the same block, because a further call would add a tenth to their cost.
--- For the same reason they set no search path, and name the schema of each function that another one could outrank.
+-- PL/pgSQL prepares each expression anew in every transaction. So the four ways to send a command repeat one short block,
+-- and call no further function on their usual path. For the same reason they set no search path, and name the schema of
+-- each function that another one could outrank.
 CREATE OR REPLACE FUNCTION tercet_outbox.send(VARIADIC words bytea[]) RETURNS void LANGUAGE plpgsql AS $$
-BEGIN
-@INSERT 0@
+@INSERT bytea 0@
 END $$;
 
 CREATE OR REPLACE FUNCTION tercet_outbox.send_to(db integer, VARIADIC words bytea[]) RETURNS void LANGUAGE plpgsql AS $$
-BEGIN
-@INSERT db@
+@INSERT bytea db@
 END $$;
 
-CREATE OR REPLACE FUNCTION tercet_outbox.send(VARIADIC command text[]) RETURNS void LANGUAGE plpgsql AS $$
-DECLARE
-    word text;
-    words bytea[];
-BEGIN
-    FOREACH word IN ARRAY command LOOP
-        words := pg_catalog.array_append(words, pg_catalog.convert_to(word, 'UTF8'));
-    END LOOP;
-@INSERT 0@
+CREATE OR REPLACE FUNCTION tercet_outbox.send(VARIADIC words text[]) RETURNS void LANGUAGE plpgsql AS $$
+@INSERT text 0@
 END $$;
 
-CREATE OR REPLACE FUNCTION tercet_outbox.send_to(db integer, VARIADIC command text[]) RETURNS void LANGUAGE plpgsql AS $$
-DECLARE
-    word text;
-    words bytea[];
-BEGIN
-    FOREACH word IN ARRAY command LOOP
-        words := pg_catalog.array_append(words, pg_catalog.convert_to(word, 'UTF8'));
-    END LOOP;
-@INSERT db@
+CREATE OR REPLACE FUNCTION tercet_outbox.send_to(db integer, VARIADIC words text[]) RETURNS void LANGUAGE plpgsql AS $$
+@INSERT text db@
 END $$;
 
 -- Sends the commands in the bytes that a client library would have written. MULTI and EXEC are skipped, since the whole
@@ -169,17 +177,19 @@ CREATE OR REPLACE FUNCTION tercet_outbox.grant_send(sender regrole) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     EXECUTE concat('GRANT USAGE ON SCHEMA tercet_outbox TO ', sender);
-    EXECUTE concat('GRANT INSERT (bytes, db, words) ON tercet_outbox.pending TO ', sender);
-    EXECUTE concat('GRANT EXECUTE ON FUNCTION tercet_outbox.arities, tercet_outbox.refuse, tercet_outbox.send_resp, ',
+    EXECUTE concat('GRANT INSERT (bytes, db, words, texts) ON tercet_outbox.pending TO ', sender);
+    EXECUTE concat('GRANT EXECUTE ON FUNCTION tercet_outbox.lengths, tercet_outbox.is_utf8, tercet_outbox.to_utf8, ',
+        'tercet_outbox.refuse, tercet_outbox.send_resp, ',
         'tercet_outbox.send(text[]), tercet_outbox.send_to(integer, text[]), ',
         'tercet_outbox.send(bytea[]), tercet_outbox.send_to(integer, bytea[]) TO ', sender);
 END $$;
 
--- Lets the role with which Tercet logs in take commands out, and record those that fail.
+-- Lets the role with which Tercet logs in claim the outbox, take commands out, and record those that fail.
 CREATE OR REPLACE FUNCTION tercet_outbox.grant_relay(relay regrole) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     EXECUTE concat('GRANT USAGE ON SCHEMA tercet_outbox TO ', relay);
+    EXECUTE concat('GRANT SELECT, INSERT, UPDATE ON tercet_outbox.reader TO ', relay);
     EXECUTE concat('GRANT SELECT, DELETE ON tercet_outbox.pending TO ', relay);
     EXECUTE concat('GRANT SELECT, INSERT ON tercet_outbox.failed TO ', relay);
 END $$;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use tercet_cli::datadir::random_secret;
 use tercet_common::WorkerId;
-use tercet_config::{NEEDS_A_CLUSTER, OutboxPlace, RingWorker};
+use tercet_config::{NEEDS_A_CLUSTER, RingWorker};
 use tercet_settings::parse::{path, size};
 use tercet_settings::{Secret, Setting, address};
 use tercet_worker::sole::BYTES_MAX_MIN;
@@ -157,12 +157,6 @@ pub(crate) fn read(
     let mut worker = worker.tie_to_one(id.clone(), INTERNAL, secret.clone());
     let member = RingWorker { id, virtual_nodes: worker.virtual_nodes, zone: String::new() };
     let mut frontend = frontend.tie_to_one(member, INTERNAL, secret);
-    if frontend.outbox == Some(OutboxPlace::OwnDatabase) && !worker.schema.is_default() {
-        r.problem(
-            "a database has only one outbox, and two stores would take each other's commands: if it is meant for \
-             the store in this `schema`, give `outbox` the database's URL instead of `yes`",
-        );
-    }
     take_hosted_port(&mut r, &mut frontend);
     let plan = process.memory(environment).map(|memory| plan_both(&r, &mut frontend, &mut worker, memory));
     let beacon = beacon.unwrap_or(SocketAddr::new(frontend.resp_listen.ip(), 0));
@@ -301,13 +295,6 @@ mod tests {
             ["w1", "main"]
         );
         assert!(parse(&[("listen", "127.0.0.1:6379")]).unwrap_err().contains("`resp` and `listen` are both"));
-    }
-
-    #[test]
-    fn a_store_in_another_schema_takes_the_outbox_only_by_its_url() {
-        let with = |schema, outbox| parse(&[("schema", schema), ("outbox", outbox)]);
-        assert!(with("staging", "yes").unwrap_err().contains("only one outbox"));
-        assert!(with("staging", "host=/x").is_ok() && with("tercet", "yes").is_ok());
     }
 
     #[test]

@@ -433,7 +433,7 @@ async fn the_store_grows_to_three_copies_while_clients_write() {
     let _turn = crate::support::turn().await;
     let servers = [(); 3].map(|()| TestPostgres::start(&[]));
     let url = Database::create(&servers[0]).await.url;
-    let serve = Serve::start(&url, "ready").await;
+    let (serve, application) = outbox::serve_with_a_row_left(&url).await;
     let before = write(serve.resp, "before").await;
     serve.stop().await;
 
@@ -458,7 +458,8 @@ async fn the_store_grows_to_three_copies_while_clients_write() {
     };
     // A joining worker that a busy machine keeps silent must not count as dead, or the other would join alone.
     let ports = format!("--resp={resp}|--rest={rest}|--listen={listen}");
-    let mut frontend = role(format!("frontend|--workers=w1,w2,w3|--heartbeat-timeout=60s|{ports}"));
+    let mut frontend =
+        role(format!("frontend|--workers=w1,w2,w3|--heartbeat-timeout=60s|--outbox={url}|{ports}"));
     let mut first = worker("w1", &url);
     until("one worker is not believed", |status| {
         assert!(!status.ready);
@@ -467,6 +468,7 @@ async fn the_store_grows_to_three_copies_while_clients_write() {
     .await;
     let _second = worker("w2", &servers[1].create_database());
     until("the first worker serves", |status| status.ready).await;
+    outbox::check_that_the_row_has_run_once(&application, resp).await;
     let mut load = Load::start(resp, "growing", 2);
     load.proceed(100).await;
     until("the second worker waits", |status| format!("{:?}", status.ring).contains("for a third worker"))

@@ -11,7 +11,7 @@ use tercet_coordinator::shards::OwnShard;
 use tercet_membership::MembershipHandle;
 use tercet_membership::reconciler::{CLOSE_TIMEOUT, Ending};
 use tercet_os::fail_stop::vital;
-use tercet_outbox::{Progress, Relay};
+use tercet_outbox::{Claimants, Progress, Relay};
 use tercet_resp::server::drain_timeout;
 use tercet_ring::shards::Shard;
 use tercet_ring::shards::plan::Stage;
@@ -209,13 +209,24 @@ impl Task {
             _ = endings.wait_for(|ending| *ending == Some(Ending::Release)) => return,
         }
         let own = OwnShard::new(self.coordinator.clone());
+        // The relay holds demotions off from its creation on, so that comes before any client is served.
+        let relay = self.shared.outbox.get().map(|outbox| {
+            let cluster = self.cluster.clone();
+            let claimants: Claimants = Box::new(move || {
+                let cluster = cluster.clone();
+                Box::pin(async move { cluster.claimant().await })
+            });
+            Relay::new(
+                self.gateways.resp.clone(),
+                own.clone(),
+                outbox.clone(),
+                claimants,
+                self.outbox.clone(),
+            )
+        });
         self.states.send_modify(|state| state.own = Some(own.clone()));
         self.enter(Stage::Serving);
-        let relay = self.shared.outbox.get().map(|outbox| {
-            let relay =
-                Relay::new(self.gateways.resp.clone(), own.clone(), outbox.clone(), self.outbox.clone());
-            AbortOnDropHandle::new(tokio::spawn(vital(relay.run())))
-        });
+        let relay = relay.map(|relay| AbortOnDropHandle::new(tokio::spawn(vital(relay.run()))));
         if endings.wait_for(Option::is_some).await.is_err() {
             return;
         }

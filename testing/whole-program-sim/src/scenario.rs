@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use tercet_common::{Database, PARTITIONS, WorkerId};
-use tercet_config::{Config, PoolSizes, RingWorker, Secret};
+use tercet_config::{Config, OutboxPlace, PoolSizes, RingWorker, Secret};
 use tercet_worker::Config as WorkerConfig;
 
 use crate::clients::{archive, caches, large};
@@ -512,6 +512,10 @@ impl Scenario {
             },
             archive: self.has_archive.then(archive::location),
             snapshot_dir: self.has_snapshot_dir().then(archive::snapshot_dir),
+            outbox: self.has_outbox.then(|| match self.has_one_database {
+                true => OutboxPlace::OwnDatabase,
+                false => OutboxPlace::Url("postgres://application".to_owned()),
+            }),
             resp_listen: SocketAddr::new(ip(machine), Config::RESP_PORT),
             rest_listen: SocketAddr::new(ip(machine), Config::REST_PORT),
             grpc_listen: SocketAddr::new(ip(machine), Config::GRPC_PORT),

@@ -26,6 +26,16 @@ async fn serve_outbox(database: &str, args: &[&str]) -> Serve {
     serve
 }
 
+async fn migrate(owner: &tokio_postgres::Client) {
+    run(owner, &String::from_utf8(tercet(&["outbox-sql"]).await.stdout).expect("text")).await;
+}
+
+async fn drained(owner: &tokio_postgres::Client) {
+    let rows =
+        async || owner.execute("SELECT FROM tercet_outbox.pending", &[]).await.expect("the table exists");
+    eventually("the outbox is empty", async || (rows().await == 0).then_some(())).await;
+}
+
 impl Shop {
     async fn open() -> Self {
         let server = TestPostgres::start(&["max_prepared_transactions=2"]);
@@ -36,7 +46,7 @@ impl Shop {
     }
 
     async fn migrate(&self) {
-        run(&self.owner, &String::from_utf8(tercet(&["outbox-sql"]).await.stdout).expect("text")).await;
+        migrate(&self.owner).await;
     }
 
     /// Makes a role without any right, and returns its connection string.
@@ -50,9 +60,7 @@ impl Shop {
     }
 
     async fn drained(&self) {
-        let is_empty =
-            async || (self.text("SELECT count(*) FROM tercet_outbox.pending").await == "0").then_some(());
-        eventually("the outbox is empty", is_empty).await;
+        drained(&self.owner).await;
     }
 
     /// Returns the first word of each failed command's reply.
@@ -65,6 +73,23 @@ impl Shop {
 
 fn push(item: &str) -> String {
     format!("SELECT tercet_outbox.send('RPUSH', 'q', '{item}')")
+}
+
+/// Makes an outbox and serves it, until a command has run whose row cannot be deleted. Also returns the owner's session.
+pub(super) async fn serve_with_a_row_left(database: &str) -> (Serve, tokio_postgres::Client) {
+    let owner = connect(database).await;
+    migrate(&owner).await;
+    run(&owner, &format!("REVOKE DELETE ON tercet_outbox.pending FROM {ROLE}; {}", push("ran"))).await;
+    let serve = serve_outbox(database, &["--outbox=yes"]).await;
+    eventually("the command runs", async || (serve.ask("LLEN q").await == "1").then_some(())).await;
+    (serve, owner)
+}
+
+/// Checks the successor at `resp` of the process that [`serve_with_a_row_left`] has started.
+pub(super) async fn check_that_the_row_has_run_once(owner: &tokio_postgres::Client, resp: SocketAddr) {
+    run(owner, &format!("GRANT DELETE ON tercet_outbox.pending TO {ROLE}; {}", push("new"))).await;
+    drained(owner).await;
+    assert_eq!(flatten(&Client::connect(resp).await.command("LPOP q 9").await), ["ran", "new"]);
 }
 
 #[tokio::test]
@@ -162,6 +187,7 @@ async fn wrong_calls_fail_in_their_transaction_and_a_sender_can_only_send() {
         "SELECT FROM tercet_outbox.pending",
         "SELECT FROM tercet_outbox.failed",
         "DELETE FROM tercet_outbox.pending",
+        "DELETE FROM tercet_outbox.reader",
         "INSERT INTO tercet_outbox.pending (xid, bytes, db, words) VALUES (1, 1, 0, '{}')",
         "SELECT tercet_outbox.resend()",
         "SELECT tercet_outbox.grant_relay('sender')",
@@ -199,9 +225,9 @@ async fn wrong_calls_fail_in_their_transaction_and_a_sender_can_only_send() {
     // Functions that somebody has put into the sender's search path are not called.
     for signature in [
         "cardinality(bytea[])",
-        "array_send(bytea[])",
-        "array_append(bytea[], bytea)",
-        "convert_to(text, text)",
+        "cardinality(text[])",
+        "pg_column_size(text[])",
+        "array_position(text[], text)",
     ] {
         let trap = "RETURNS integer LANGUAGE plpgsql AS $$ BEGIN RAISE 'called'; END $$";
         run(&shop.owner, &format!("CREATE FUNCTION public.{signature} {trap}")).await;
@@ -217,7 +243,10 @@ async fn wrong_calls_fail_in_their_transaction_and_a_sender_can_only_send() {
         "-5, 0, '{RPUSH,q,small}'",
         "2147483647, 0, '{RPUSH,q,large}'",
     ] {
-        run(&sender, &format!("INSERT INTO tercet_outbox.pending (bytes, db, words) VALUES ({row})")).await;
+        for column in ["words", "texts"] {
+            run(&sender, &format!("INSERT INTO tercet_outbox.pending (bytes, db, {column}) VALUES ({row})"))
+                .await;
+        }
     }
     run(&sender, "SELECT tercet_outbox.send('EVAL', 'return {err = \"ODD \" .. string.char(255, 1)}', '0')")
         .await;
@@ -226,7 +255,7 @@ async fn wrong_calls_fail_in_their_transaction_and_a_sender_can_only_send() {
     let outbox = format!("--outbox={relay}");
     let serve = serve_outbox(&shop.server.create_database(), &[&outbox, "--outbox-user=jobs"]).await;
     serve.ask("ACL SETUSER jobs on ~q +@all").await;
-    assert_eq!(shop.failures().await, format!("{}ODD EXECABORT", "EXECABORT ".repeat(7)));
+    assert_eq!(shop.failures().await, format!("{}ODD EXECABORT", "EXECABORT ".repeat(14)));
     assert_eq!([serve.ask("LRANGE q 0 -1").await, serve.ask("ACL USERS").await], ["a", "default jobs"]);
     serve.stop().await;
 }
@@ -235,9 +264,7 @@ async fn wrong_calls_fail_in_their_transaction_and_a_sender_can_only_send() {
 #[ignore = "slow: starts a server of its own"]
 async fn a_dump_of_keys_and_outbox_together_repeats_and_loses_nothing() {
     let shop = Shop::open().await;
-    run(&shop.owner, &format!("REVOKE DELETE ON tercet_outbox.pending FROM {ROLE}; {}", push("ran"))).await;
-    let mut serve = serve_outbox(&shop.database, &["--outbox=yes"]).await;
-    eventually("the command runs", async || (serve.ask("LLEN q").await == "1").then_some(())).await;
+    let (mut serve, _) = serve_with_a_row_left(&shop.database).await;
     serve.signal(Signal::SIGKILL);
     serve.exit().await;
     run(&shop.owner, &format!("GRANT DELETE ON tercet_outbox.pending TO {ROLE}; {}", push("waiting"))).await;
@@ -260,6 +287,111 @@ async fn a_dump_of_keys_and_outbox_together_repeats_and_loses_nothing() {
     let serve = serve_outbox(&restored.database, &["--outbox=yes"]).await;
     assert_eq!([restored.failures().await, serve.ask("LRANGE q 0 -1").await], ["", "ran waiting new"]);
     serve.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "slow: starts a server of its own"]
+async fn only_one_store_reads_an_outbox_until_it_is_handed_over() {
+    async fn refusal(serve: &Serve) -> String {
+        let code = async || {
+            let status = status(serve.rest).await?;
+            let refusal = status.conditions().iter().find(|it| it.name == "NotTheOriginal")?;
+            Some(refusal.cause.split_once("--replace-original ")?.1[..16].to_owned())
+        };
+        eventually("the outbox is refused", code).await
+    }
+    let shop = Shop::open().await;
+    let (keys, outbox) = (shop.server.create_database(), format!("--outbox={}", shop.database));
+    run(&shop.owner, &push("a")).await;
+    let production = serve_outbox(&keys, &[&outbox]).await;
+    shop.drained().await;
+    production.stop().await;
+
+    // Neither a copy nor a new store gets it, even while its owner is away and a test cleaner empties it.
+    let copy = serve_outbox(&shop.server.copy_database(&keys), &[&outbox]).await;
+    let neighbour = serve_outbox(&shop.database, &["--outbox=yes", "--schema=other"]).await;
+    run(&shop.owner, &push("gone")).await;
+    let (_, code) = (refusal(&copy).await, refusal(&neighbour).await);
+    run(&shop.owner, "TRUNCATE tercet_outbox.pending, tercet_outbox.reader RESTART IDENTITY").await;
+    run(&shop.owner, &push("b")).await;
+    let production = serve_outbox(&keys, &[&outbox]).await;
+    shop.drained().await;
+    assert_eq!([production.ask("LRANGE q 0 -1").await, copy.ask("LRANGE q 0 -1").await], ["a b", "a"]);
+    copy.stop().await;
+    neighbour.stop().await;
+
+    let heir =
+        serve_outbox(&shop.database, &["--outbox=yes", "--schema=other", "--replace-original", &code]).await;
+    refusal(&production).await;
+    run(&shop.owner, &push("c")).await;
+    shop.drained().await;
+    assert_eq!(heir.ask("LRANGE q 0 -1").await, "c");
+    heir.stop().await;
+
+    // The outbox stays with that schema when its store begins afresh.
+    run(&shop.owner, &format!("DROP SCHEMA other CASCADE; {}", push("d"))).await;
+    let afresh = serve_outbox(&shop.database, &["--outbox=yes", "--schema=other"]).await;
+    shop.drained().await;
+    assert_eq!([afresh.ask("LRANGE q 0 -1").await, production.ask("LRANGE q 0 -1").await], ["d", "a b"]);
+}
+
+#[tokio::test]
+#[ignore = "slow: starts a server of its own"]
+async fn a_planned_switch_of_sites_takes_the_outbox_along_and_runs_nothing_twice() {
+    let shop = Shop::open().await;
+    let outbox = format!("--outbox={}", shop.database);
+    let first = serve_outbox(&shop.server.create_database(), &[&outbox]).await;
+    run(&shop.owner, "SELECT tercet_outbox.send('DEL', 'n')").await;
+    shop.drained().await;
+    let second = serve_outbox(&shop.server.create_database(), &[&outbox]).await;
+    let at = |serve: &Serve| format!("--resp={}", serve.resp);
+    let mut importer =
+        Command::from(command(&["import", &format!("redis://{}", first.resp), "--follow", &at(&second)]));
+    let _importer = importer.stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true).spawn().unwrap();
+    first.ask("SET n 0").await;
+    eventually("the site follows", async || (second.ask("GET n").await == "0").then_some(())).await;
+
+    let (switched, mut sent) = (CancellationToken::new(), 0);
+    let load = async {
+        while !switched.is_cancelled() {
+            run(&shop.owner, "SELECT tercet_outbox.send('INCR', 'n')").await;
+            sent += 1;
+        }
+    };
+    let switch = async {
+        for (step, site) in [("demote", &first), ("promote", &second)] {
+            let output = tercet(&[step, &at(site)]).await;
+            assert!(output.status.success(), "{output:?}");
+        }
+        switched.cancel();
+    };
+    tokio::join!(load, switch);
+    assert_eq!([shop.failures().await, second.ask("GET n").await], [String::new(), sent.to_string()]);
+}
+
+#[tokio::test]
+#[ignore = "slow: starts a server of its own"]
+async fn text_arrives_as_utf8_from_a_database_with_another_encoding() {
+    let server = TestPostgres::start(&[]);
+    execute(
+        &server,
+        &format!("CREATE DATABASE old TEMPLATE template0 ENCODING WIN1252 LOCALE 'C' OWNER {ROLE}"),
+    )
+    .await;
+    let database = url(&[&server], "old");
+    let shop = Shop { owner: connect(&database).await, server, database };
+    shop.migrate().await;
+    // No character has this byte.
+    let invalid = r"ARRAY['RPUSH', 'q', E'\x81']";
+    shop.owner.batch_execute(&format!("SELECT tercet_outbox.send(VARIADIC {invalid})")).await.unwrap_err();
+    run(
+        &shop.owner,
+        &format!("INSERT INTO tercet_outbox.pending (bytes, db, texts) VALUES (999, 0, {invalid})"),
+    )
+    .await;
+    run(&shop.owner, &push("é")).await;
+    let serve = serve_outbox(&shop.server.create_database(), &[&format!("--outbox={}", shop.database)]).await;
+    assert_eq!([shop.failures().await, serve.ask("LRANGE q 0 -1").await], ["EXECABORT", "é"]);
 }
 
 #[tokio::test]

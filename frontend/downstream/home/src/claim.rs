@@ -22,12 +22,17 @@ pub struct Claim {
     renewal: Renewal,
     /// When the claim was written.
     at: UnixMillis,
-    /// The values of `replace-original` that have had their effect on this place. A backup from before the use of one
-    /// would accept it again.
+    /// The values of `replace-original` and the tokens of demotions that have had their effect on this place. A backup
+    /// from before the use of one would accept it again.
     orders: Vec<u64>,
 }
 
 impl Claim {
+    /// Returns the random name of the tenure whose renewal this is. All shards of a store find the same, and no copy does.
+    pub fn tenure(&self) -> u64 {
+        self.renewal.tenure
+    }
+
     /// Whether this claim should be written over `earlier`, in a place whose claim is renewed at this `interval`.
     pub fn is_due_after(&self, earlier: &Self, interval: Duration) -> bool {
         let is_same_tenure = (self.renewal.tenure, &self.orders) == (earlier.renewal.tenure, &earlier.orders);
@@ -92,14 +97,30 @@ impl Claimant {
     /// Decides whether the store may write to a place, and returns the claim that it then leaves there. `interval` is the
     /// time between two renewals of that place's claim, if it is longer than [`RENEWAL_INTERVAL`].
     pub fn claim(&self, found: Found<'_>, interval: Duration) -> Result<Claim, Denial> {
-        let (record, renewal) = (&*self.record, self.record.last_renewal().ok_or(Denial::Undecided)?);
-        let mut orders = if let Found::Claim(claim) = found { claim.orders.clone() } else { Vec::new() };
-        if self.order().is_none_or(|order| orders.contains(&order)) {
+        let claim = self.overrule(found)?;
+        let is_used = |order| matches!(found, Found::Claim(earlier) if earlier.orders.contains(&order));
+        if self.order().is_none_or(is_used) {
             self.check(found, interval)?;
         }
+        Ok(claim)
+    }
+
+    /// Returns the claim that the store leaves in a place which is known to be its own, whatever was found there.
+    pub fn overrule(&self, found: Found<'_>) -> Result<Claim, Denial> {
+        let (record, renewal) = (&*self.record, self.record.last_renewal().ok_or(Denial::Undecided)?);
+        let mut orders = if let Found::Claim(claim) = found { claim.orders.clone() } else { Vec::new() };
         orders.extend(record.order.filter(|order| !orders.contains(order)));
         orders.drain(..orders.len().saturating_sub(ORDERS_MAX));
         Ok(Claim { origin: record.origin, identity: record.identity, renewal, at: self.now, orders })
+    }
+
+    /// Returns the claim with which a promoted site takes a place over from its former `source`, whose demotion had this
+    /// `token`. That works only once, or two sites that were switched back and forth could both take it.
+    pub fn inherit(&self, earlier: &Claim, source: u64, token: u64) -> Option<Claim> {
+        let is_left = earlier.identity == source && !earlier.orders.contains(&token);
+        let mut claim = self.overrule(Found::Claim(earlier)).ok().filter(|_| is_left)?;
+        claim.orders.push(token);
+        Some(claim)
     }
 
     fn check(&self, found: Found<'_>, interval: Duration) -> Result<(), Denial> {

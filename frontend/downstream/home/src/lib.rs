@@ -2,7 +2,7 @@
 //!
 //! A copy of a database has all that Tercet keeps in it, such as the address of the archive. So a store keeps a
 //! [`Record`] of where it lives, and leaves a [`Claim`] in each *place* outside its databases to which it writes: the
-//! archive, and `snapshot-dir`. It writes only to a place whose claim comes from its own past.
+//! archive, `snapshot-dir` and the outbox. It writes only to a place whose claim comes from its own past.
 //!
 //! ```text
 //! original   7 ─ 8 ─ 9 ─ 10 ─ 11 ─▶ the place holds renewal 11

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use tercet_common::home::{Boot, Home};
 use tercet_common::mutants::{self, Mutant};
 
-/// The interval at which a store that has an archive or a `snapshot-dir` stores a renewal.
+/// The interval at which a store that has a place stores a renewal.
 pub const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 /// The number of renewals that a store may lose, as by a failover to an asynchronous standby, and still own its places.
 const LOST_RENEWALS_MAX: u64 = 1;

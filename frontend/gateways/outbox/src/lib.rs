@@ -9,6 +9,8 @@
 //! | Module | Subject |
 //! |---|---|
 //! | `source` | the contract of the database, which the binary implements in SQL |
+//! | `claim` | which store may read an outbox |
+//! | `tenancy` | reads, writes and renews that claim |
 //! | `polls` | when to poll, and for which transactions |
 //! | `relay` | the loop above, and its answers to errors |
 //! | `batch` | one attempt to run some SQL transactions as one transaction of Tercet |
@@ -18,6 +20,7 @@
 
 mod batch;
 mod caches;
+mod claim;
 #[cfg(any(test, feature = "testing"))]
 pub mod memory;
 mod polls;
@@ -25,6 +28,7 @@ mod progress;
 mod receipts;
 mod relay;
 mod source;
+mod tenancy;
 #[cfg(test)]
 mod tests;
 
@@ -36,9 +40,10 @@ use tercet_session::outbox::accepts;
 pub use self::progress::{Progress, examine};
 pub use self::relay::Relay;
 pub use self::source::{
-    Answer, Connection, FAILED_COUNT_MAX, FailedRows, Listing, Outbox, Row, Snapshot, TRANSACTION_BYTES_MAX,
-    TransactionId, Waiting,
+    Answer, Connection, FAILED_COUNT_MAX, FailedRows, Listing, Location, Outbox, Reader, Row, Snapshot,
+    TRANSACTION_BYTES_MAX, TransactionId, Waiting,
 };
+pub use self::tenancy::Claimants;
 
 /// Returns the name and the arity of each command that the outbox takes, itself or as one of its subcommands.
 pub fn accepted_commands() -> BTreeMap<&'static str, i16> {

@@ -7,7 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::{Answer, Connection, FailedRows, Listing, Outbox, Row, Snapshot, TransactionId, Waiting};
+use crate::{
+    Answer, Connection, FailedRows, Listing, Location, Outbox, Reader, Row, Snapshot, TransactionId, Waiting,
+};
 
 /// Decides the fate of each request, and of each answer: it arrives after a delay, or with `None` is lost.
 pub type Wire = Arc<dyn Fn() -> Option<Duration> + Send + Sync>;
@@ -32,11 +34,18 @@ pub struct State {
     last_ended: i64,
     last_row: i64,
     running: BTreeMap<TransactionId, Vec<Row>>,
+    pub reader: Option<Reader>,
     pub pending: BTreeMap<TransactionId, Vec<Row>>,
     /// The failed commands, each with its reply.
     pub failed: Vec<(Row, String)>,
     /// Whether deletions fail, as they do without the permission.
     pub refuses_deletions: bool,
+}
+
+impl State {
+    fn is_read_by(&self, name: &str) -> bool {
+        self.reader.as_ref().is_some_and(|reader| reader.name == name)
+    }
 }
 
 impl MemoryOutbox {
@@ -111,14 +120,36 @@ impl Outbox for MemoryOutbox {
         self.request(|_| Ok(Box::new(self.clone()) as Box<dyn Connection>))
     }
 
-    fn holds_keys(&self) -> bool {
-        self.holds_keys
+    fn schema_of_keys(&self) -> Option<&str> {
+        self.holds_keys.then_some("tercet")
     }
 }
 
 impl Connection for MemoryOutbox {
-    fn poll<'a>(&'a mut self, since: Option<&'a Snapshot>, limit: usize) -> Answer<'a, Listing> {
+    fn reader(&mut self) -> Answer<'_, (Option<Reader>, Location)> {
+        self.request(|state| Ok((state.reader.clone(), Location::default())))
+    }
+
+    fn set_reader<'a>(&'a mut self, earlier: Option<&'a Reader>, reader: &'a Reader) -> Answer<'a, bool> {
         self.request(move |state| {
+            let is_unchanged = state.reader.as_ref() == earlier;
+            if is_unchanged {
+                state.reader = Some(reader.clone());
+            }
+            Ok(is_unchanged)
+        })
+    }
+
+    fn poll<'a>(
+        &'a mut self,
+        reader: &'a str,
+        since: Option<&'a Snapshot>,
+        limit: usize,
+    ) -> Answer<'a, Option<Listing>> {
+        self.request(move |state| {
+            if !state.is_read_by(reader) {
+                return Ok(None);
+            }
             let xmax = state.last_ended + 1;
             let running = state.running.keys().map(|id| id.xid).filter(|xid| *xid < xmax).collect();
             let is_new = |xid| since.is_none_or(|since| xid >= since.xmax || since.running.contains(&xid));
@@ -129,7 +160,7 @@ impl Connection for MemoryOutbox {
             let waiting =
                 listed.into_iter().take(limit).map(|(id, rows)| Waiting { id: *id, bytes: bytes(rows) });
             let snapshot = Snapshot { life: state.life.to_string(), xmax, running };
-            Ok(Listing { snapshot, now: state.now, waiting: waiting.collect() })
+            Ok(Some(Listing { snapshot, now: state.now, waiting: waiting.collect() }))
         })
     }
 
@@ -141,12 +172,13 @@ impl Connection for MemoryOutbox {
 
     fn settle<'a>(
         &'a mut self,
+        reader: &'a str,
         life: &'a str,
         transactions: &'a [TransactionId],
         failed: &'a [FailedRows],
     ) -> Answer<'a, ()> {
         self.request(move |state| {
-            if state.refuses_deletions || life != state.life.to_string() {
+            if state.refuses_deletions || !state.is_read_by(reader) || life != state.life.to_string() {
                 return Err("nothing was deleted".to_owned());
             }
             for FailedRows { transaction, row, reply } in failed {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tercet_coordinator::health::CLUSTER;
+use tercet_home::Refusal;
 use tercet_monitoring::metrics::{OUTBOX_FAILED, OUTBOX_LAG, OUTBOX_TRANSACTIONS};
 use tercet_monitoring::symptom::{Name, Symptom};
 use tokio::time::Instant;
@@ -22,6 +23,7 @@ struct State {
     /// The start of the latest poll whose transactions have all run.
     caught_up_at: Option<Instant>,
     obstacle: Option<String>,
+    refusal: Option<Refusal>,
     failed_commands: u64,
 }
 
@@ -55,6 +57,11 @@ impl Progress {
         is_news
     }
 
+    /// Records that the outbox belongs to another store, or with `None` that it does not.
+    pub(crate) fn set_refusal(&self, refusal: Option<Refusal>) {
+        self.0.lock().refusal = refusal;
+    }
+
     pub(crate) fn set_failed_commands(&self, count: u64) {
         self.0.lock().failed_commands = count;
     }
@@ -69,7 +76,7 @@ pub(crate) fn count(ran: usize, failed: usize) {
 /// Sets the metrics from the worst of a frontend's relays, and returns their symptoms. Call it regularly, also without
 /// any relay.
 pub fn examine<'a>(relays: impl IntoIterator<Item = &'a Progress>) -> Vec<Symptom> {
-    let (mut lag, mut obstacle, mut failed_commands) = (Duration::ZERO, None, 0);
+    let (mut lag, mut obstacle, mut refusal, mut failed_commands) = (Duration::ZERO, None, None, 0);
     for relay in relays {
         let state = relay.0.lock();
         let own_lag = state.lag.map_or(Duration::ZERO, |(known, at)| known.saturating_add(at.elapsed()));
@@ -77,6 +84,7 @@ pub fn examine<'a>(relays: impl IntoIterator<Item = &'a Progress>) -> Vec<Sympto
             lag = own_lag;
             obstacle.clone_from(&state.obstacle);
         }
+        refusal = refusal.or(state.refusal);
         failed_commands = failed_commands.max(state.failed_commands);
     }
     OUTBOX_LAG.gauge(&[]).set(lag.as_secs_f64());
@@ -84,6 +92,14 @@ pub fn examine<'a>(relays: impl IntoIterator<Item = &'a Progress>) -> Vec<Sympto
     count(0, 0);
 
     let mut symptoms = Vec::new();
+    if let Some(code) = refusal.map(Refusal::code) {
+        let cause = format!(
+            "another store reads it, or another copy or a later state of this one, so this store runs none of its commands: \
+             give `outbox` another database, or `off`. Only if that store is to lose the outbox for good, start with \
+             `--replace-original {code:016x}`"
+        );
+        symptoms.push(Symptom::new(Name::NotTheOriginal, cause).of("outbox"));
+    }
     if lag > LAG_MAX {
         let reason = obstacle.as_deref().unwrap_or("there is a backlog, or a command takes long");
         let cause = format!("the outbox is over {} s behind: {reason}", LAG_MAX.as_secs());

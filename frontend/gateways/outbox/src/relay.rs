@@ -3,15 +3,17 @@
 //! Only one batch is under way at a time, and the next begins when its rows are deleted. That keeps the order whatever
 //! fails, and bounds the memory. Batches grow by themselves with the load, since more commits gather during a longer one.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use tercet_common::PartitionId;
 use tercet_common::mutants::{self, Mutant};
 use tercet_coordinator::shards::OwnShard;
+use tercet_home::Denial;
 use tercet_session::gateway::Gateway;
+use tercet_session::replication::DemotionHold;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -20,17 +22,20 @@ use crate::caches::Debts;
 use crate::polls::Polls;
 use crate::progress::{self, Progress};
 use crate::receipts::Retention;
+use crate::tenancy::{Claimants, Tenancy};
 use crate::{Connection, Listing, Outbox, TRANSACTION_BYTES_MAX, Waiting};
 
 /// The most transactions that one poll lists. Each takes 24 bytes here, and the database sorts its whole backlog for a
 /// poll. This crate's tests have a lower limit, so that they can reach it.
 const LISTED_MAX: usize = if cfg!(test) { 64 } else { 250_000 };
 /// The most transactions in a batch, and the most bytes unless it has only one. Its keys stay locked while it runs.
-const BATCH_LEN_MAX: usize = 512;
+const BATCH_LEN_MAX: usize = 2048;
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
 /// The first pause after a failure. It doubles with each further one, up to the second.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The pause while it is not known whether the store may read the outbox.
+const PAUSE_UNDECIDED: Duration = Duration::from_millis(100);
 /// How long a lone transaction may fail for [unclear](Setback::Unclear) reasons before it is refused.
 pub(crate) const UNCLEAR_TIMEOUT: Duration = Duration::from_mins(1);
 /// How often the failed commands are counted.
@@ -46,6 +51,9 @@ pub struct Relay {
     shard: Arc<OwnShard>,
     outbox: Arc<dyn Outbox>,
     progress: Arc<Progress>,
+    tenancy: Tenancy,
+    /// It is only given up while the relay [is settled](Self::is_settled), or the outbox is not its own to read.
+    demotion_hold: Option<DemotionHold>,
     debts: Arc<Debts>,
     /// Whether every transaction with a receipt is known to have left the outbox. Only then are old receipts dropped.
     is_settled: bool,
@@ -70,9 +78,13 @@ impl Relay {
         gateway: Arc<Gateway>,
         shard: Arc<OwnShard>,
         outbox: Arc<dyn Outbox>,
+        claimants: Claimants,
         progress: Arc<Progress>,
     ) -> Self {
+        let is_first_shard = shard.coordinator.partitions().has(PartitionId::MIN);
         Self {
+            tenancy: Tenancy::new(gateway.clone(), claimants, outbox.schema_of_keys(), is_first_shard),
+            demotion_hold: gateway.replication().try_hold_demotions(),
             gateway,
             shard,
             outbox,
@@ -89,34 +101,83 @@ impl Relay {
     pub fn run(mut self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             self.progress.begin();
+            if self.demotion_hold.is_none() {
+                self.demotion_hold = Some(self.gateway.replication().hold_demotions().await);
+            }
             loop {
-                let Err(error) = self.follow().await;
-                if self.progress.set_obstacle(Some(error.clone())) {
-                    tracing::warn!(error, "the outbox cannot be used; will try again");
+                if self.gateway.coordinator.is_read_only() {
+                    // The outbox belongs to the site that takes writes.
+                    self.progress.set_refusal(None);
+                    self.progress.caught_up(Instant::now());
+                    self.stand_aside().await;
+                } else if let Err(error) = self.follow().await {
+                    if self.progress.set_obstacle(Some(error.clone())) {
+                        tracing::warn!(error, "the outbox cannot be used; will try again");
+                    }
+                    self.back_off().await;
                 }
-                self.back_off().await;
             }
         })
     }
 
-    /// Connects, and relays until the database gives an error.
-    async fn follow(&mut self) -> Result<Infallible, String> {
+    /// Connects, and relays until the database gives an error or the cluster is demoted.
+    async fn follow(&mut self) -> Result<(), String> {
         let mut connection = self.outbox.connect().await?;
         let mut polls = Polls::new(Instant::now());
-        loop {
+        self.tenancy.doubt();
+        while !self.gateway.coordinator.is_read_only() {
+            let Some(reader) = self.reader(&mut *connection).await? else { continue };
             let asked_at = Instant::now();
-            if self.gateway.coordinator.is_read_only() {
-                // The outbox belongs to the site that takes writes.
-                polls = Polls::new(asked_at);
-                self.progress.caught_up(asked_at);
-                sleep(PAUSE_MAX).await;
-                continue;
-            }
-            self.poll(&mut *connection, &mut polls, asked_at).await?;
+            self.poll(&mut *connection, &reader, &mut polls, asked_at).await?;
             self.count_failed(&mut *connection).await?;
             self.pause = PAUSE_MIN;
             sleep_until(polls.next_at(asked_at)).await;
         }
+        Ok(())
+    }
+
+    /// Returns the name under which the store reads the outbox. If it may not, this waits a little and returns `None`.
+    async fn reader(&mut self, connection: &mut dyn Connection) -> Result<Option<String>, String> {
+        match self.tenancy.hold(connection).await? {
+            Ok(reader) => {
+                self.progress.set_refusal(None);
+                return Ok(Some(reader));
+            }
+            Err(undecided @ Denial::Undecided) => {
+                self.progress.set_obstacle(Some(undecided.to_string()));
+                sleep(PAUSE_UNDECIDED).await;
+            }
+            Err(Denial::Refused(refusal)) => {
+                self.progress.set_refusal(Some(refusal));
+                self.progress.set_obstacle(Some("another store reads it".to_owned()));
+                self.stand_aside().await;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Waits a little while the outbox is not this store's to read.
+    async fn stand_aside(&mut self) {
+        (self.demotion_hold, self.is_settled) = (None, false);
+        sleep(PAUSE_MAX).await;
+        self.demotion_hold = Some(self.gateway.replication().hold_demotions().await);
+    }
+
+    /// Waits for a demotion that has been asked for, provided that no row with a receipt is left or can come back.
+    async fn let_demotion_pass(
+        &mut self,
+        connection: &mut dyn Connection,
+        (reader, life): (&str, &str),
+    ) -> Result<(), String> {
+        let replication = self.gateway.replication();
+        if self.is_settled && replication.try_hold_demotions().is_none() {
+            self.tenancy.flush(connection).await?;
+            // This fails if a crash has undone deletions before the flush.
+            connection.settle(reader, life, &[], &[]).await?;
+            self.demotion_hold = None;
+            self.demotion_hold = Some(replication.hold_demotions().await);
+        }
+        Ok(())
     }
 
     async fn count_failed(&mut self, connection: &mut dyn Connection) -> Result<(), String> {
@@ -131,24 +192,29 @@ impl Relay {
     async fn poll(
         &mut self,
         connection: &mut dyn Connection,
+        reader: &str,
         polls: &mut Polls,
         asked_at: Instant,
     ) -> Result<(), String> {
         self.is_settled &= polls.has_history();
-        let listing = connection.poll(polls.since(asked_at), LISTED_MAX).await?;
+        let Some(listing) = connection.poll(reader, polls.since(asked_at), LISTED_MAX).await? else {
+            self.tenancy.doubt();
+            return Ok(());
+        };
         if !polls.answered(&listing.snapshot, asked_at, Instant::now()) {
             return Ok(());
         }
-        let own = self.drain(connection, &listing, asked_at).await?;
+        let Some(own) = self.drain(connection, &listing, asked_at).await? else { return Ok(()) };
         if !listing.waiting.is_empty() {
             polls.worked(Instant::now());
         }
         if listing.waiting.len() < LISTED_MAX {
-            polls.finished(listing.snapshot);
             self.is_settled = true;
             // What is left belongs to rows that somebody else has deleted.
             self.debts = Arc::default();
             self.progress.caught_up(asked_at);
+            self.let_demotion_pass(connection, (reader, &listing.snapshot.life)).await?;
+            polls.finished(listing.snapshot);
         } else if own == 0 {
             self.progress.set_obstacle(Some("the backlog of another shard comes first".to_owned()));
             sleep(PAUSE_MAX).await;
@@ -156,15 +222,22 @@ impl Relay {
         Ok(())
     }
 
-    /// Runs the listed transactions that belong to this shard, deletes their rows, and returns their number.
+    /// Runs the listed transactions that belong to this shard, deletes their rows, and returns their number. It returns
+    /// `None` if the store has lost the right to go on.
     async fn drain(
         &mut self,
         connection: &mut dyn Connection,
         listing: &Listing,
         listed_at: Instant,
-    ) -> Result<usize, String> {
+    ) -> Result<Option<usize>, String> {
         let (mut rest, mut own, mut attempts) = (&listing.waiting[..], 0, Attempts::default());
         while let Some(first) = rest.first() {
+            let Some(reader) = self.reader(connection).await? else { return Ok(None) };
+            let fence = (&*reader, &*listing.snapshot.life);
+            self.let_demotion_pass(connection, fence).await?;
+            if self.gateway.coordinator.is_read_only() {
+                return Ok(None);
+            }
             let age = u64::try_from(listing.now.saturating_sub(first.id.began_at)).unwrap_or(0);
             self.progress.reached(Duration::from_micros(age) + listed_at.elapsed());
             let taken = next_batch(rest, self.batch_len);
@@ -172,7 +245,7 @@ impl Relay {
             let transactions = self.fetch(connection, taken, attempts.refusal.as_deref()).await?;
             match self.attempt(&transactions).await {
                 Ok(done) => {
-                    self.settle(connection, &listing.snapshot.life, &transactions, &done).await?;
+                    self.settle(connection, fence, &transactions, &done).await?;
                     self.count_failed(connection).await?;
                     self.progress.set_obstacle(None);
                     self.batch_len = BATCH_LEN_MAX.min(2 * self.batch_len);
@@ -190,7 +263,7 @@ impl Relay {
                 }
             }
         }
-        Ok(own)
+        Ok(Some(own))
     }
 
     /// Reads the commands of the `taken` transactions, and returns those transactions that belong to this shard.
@@ -223,7 +296,7 @@ impl Relay {
         }
         let (config, time) = (
             &self.gateway.config,
-            if self.outbox.holds_keys() { RETENTION_IN_ONE_DATABASE } else { RETENTION },
+            if self.outbox.schema_of_keys().is_some() { RETENTION_IN_ONE_DATABASE } else { RETENTION },
         );
         let may_trim = self.is_settled || mutants::on(Mutant::OutboxTrimUnsettled);
         let retention = Retention {
@@ -245,7 +318,7 @@ impl Relay {
     async fn settle(
         &mut self,
         connection: &mut dyn Connection,
-        life: &str,
+        (reader, life): (&str, &str),
         transactions: &[Transaction],
         done: &[Done],
     ) -> Result<(), String> {
@@ -258,7 +331,7 @@ impl Relay {
         let new =
             |has_failed| done.iter().filter(|it| it.is_new && it.outcome.has_failed() == has_failed).count();
         progress::count(new(false), new(true));
-        connection.settle(life, &ids, &failed).await?;
+        connection.settle(reader, life, &ids, &failed).await?;
         self.debts.forget(&ids);
         Ok(())
     }

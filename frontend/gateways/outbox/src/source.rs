@@ -2,8 +2,10 @@
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use serde::{Deserialize, Serialize};
+use tercet_common::home::Home;
 
-/// The largest size of one SQL transaction's commands, in bytes. Each word counts 100 bytes more, for the memory that it
+/// The largest size of one SQL transaction's commands, in bytes. Each word counts about 100 bytes more, for the memory that it
 /// takes while it runs.
 pub const TRANSACTION_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The number at which [`Connection::count_failed`] stops counting.
@@ -67,27 +69,56 @@ pub struct FailedRows {
     pub reply: String,
 }
 
+/// The row that says which store reads an outbox.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reader {
+    /// The name under which that store polls and deletes. It outlasts the renewals of the claim.
+    pub name: String,
+    pub claim: String,
+}
+
+/// Where an outbox lives. It is a part of the claim, so that a copy of the outbox can be told from its original.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Location {
+    pub home: Home,
+    /// The time at which the server was started, in microseconds.
+    pub server: i64,
+}
+
 /// A database with an outbox.
 pub trait Outbox: Send + Sync {
     fn connect(&self) -> Answer<'_, Box<dyn Connection>>;
 
-    /// Whether Tercet's keys are in the same database, so that rows and receipts only go back in time together.
-    fn holds_keys(&self) -> bool;
+    /// Returns the schema of Tercet's keys, if they are in the same database. Rows and receipts are then only copied
+    /// together, and only go back in time together.
+    fn schema_of_keys(&self) -> Option<&str>;
 }
 
 /// A connection to an [`Outbox`].
 pub trait Connection: Send {
-    /// Lists the first `limit` of the committed transactions. With `since`, it lists only those that have ended between
-    /// that snapshot and the listing's own.
-    fn poll<'a>(&'a mut self, since: Option<&'a Snapshot>, limit: usize) -> Answer<'a, Listing>;
+    fn reader(&mut self) -> Answer<'_, (Option<Reader>, Location)>;
+
+    /// Stores `reader` if the outbox still has the `earlier` one, and returns whether it has. That is durable, and makes
+    /// all earlier deletions durable too.
+    fn set_reader<'a>(&'a mut self, earlier: Option<&'a Reader>, reader: &'a Reader) -> Answer<'a, bool>;
+
+    /// Lists the first `limit` of the committed transactions, unless the [reader](Reader::name) is another one. With
+    /// `since`, it lists only those that have ended between that snapshot and the listing's own.
+    fn poll<'a>(
+        &'a mut self,
+        reader: &'a str,
+        since: Option<&'a Snapshot>,
+        limit: usize,
+    ) -> Answer<'a, Option<Listing>>;
 
     /// Returns the rows of each transaction, ordered by their numbers. One that has left the outbox has none.
     fn fetch<'a>(&'a mut self, transactions: &'a [TransactionId]) -> Answer<'a, Vec<Vec<Row>>>;
 
     /// Copies the `failed` rows to the table of failures and deletes all rows of the transactions, in one atomic step. It
-    /// fails without a change unless the database is still in this `life`. A crash of the database may undo it.
+    /// fails without a change unless the database still has this `reader` and this `life`. A crash may undo it.
     fn settle<'a>(
         &'a mut self,
+        reader: &'a str,
         life: &'a str,
         transactions: &'a [TransactionId],
         failed: &'a [FailedRows],

@@ -12,6 +12,7 @@ use tercet_coordinator::memory::MemoryEngine;
 use tercet_coordinator::shards::OwnShard;
 use tercet_coordinator::{Busy, Coordinator, OpError};
 use tercet_core::transactions::names;
+use tercet_home::{Claimant, Record};
 use tercet_monitoring::symptom::Name;
 use tercet_session::clients::Peer;
 use tercet_session::command::table::TABLE;
@@ -22,7 +23,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::memory::MemoryOutbox;
 use crate::relay::{RETENTION, UNCLEAR_TIMEOUT};
-use crate::{Progress, Relay, TRANSACTION_BYTES_MAX, examine};
+use crate::{Claimants, Progress, Relay, TRANSACTION_BYTES_MAX, examine};
 
 /// A time in which the relay polls several times, but makes no second full poll.
 const MOMENT: Duration = Duration::from_secs(1);
@@ -31,6 +32,7 @@ struct Rig {
     engine: Arc<MemoryEngine>,
     gateway: Arc<Gateway>,
     outbox: MemoryOutbox,
+    store: Claimant,
     progress: Arc<Progress>,
     relay: Option<AbortOnDropHandle<()>>,
 }
@@ -53,7 +55,8 @@ impl Rig {
         let gateway = Arc::new(Gateway::new(Arc::new(config), coordinator, &TABLE, 0));
         gateway.users.assume_none_are_stored();
         let outbox = MemoryOutbox::new(false, Arc::new(|| Some(Duration::ZERO)));
-        let mut rig = Self { engine, gateway, outbox, progress: Arc::default(), relay: None };
+        let mut rig =
+            Self { engine, gateway, outbox, store: store(1), progress: Arc::default(), relay: None };
         rig.restart();
         rig
     }
@@ -67,11 +70,19 @@ impl Rig {
         )
     }
 
+    /// Makes another store that is given the same outbox.
+    fn stranger(&self) -> Self {
+        let mut stranger = Self { outbox: self.outbox.clone(), store: store(2), ..Self::new() };
+        stranger.restart();
+        stranger
+    }
+
     /// Replaces the relay by one that knows nothing, as a takeover does.
     fn restart(&mut self) {
         let shard = OwnShard::new(self.gateway.coordinator.clone());
-        let relay =
-            Relay::new(self.gateway.clone(), shard, Arc::new(self.outbox.clone()), self.progress.clone());
+        let (outbox, store) = (Arc::new(self.outbox.clone()), self.store.clone());
+        let claimants: Claimants = Box::new(move || Box::pin(std::future::ready(Ok(store.clone()))));
+        let relay = Relay::new(self.gateway.clone(), shard, outbox, claimants, self.progress.clone());
         self.relay = Some(AbortOnDropHandle::new(tokio::spawn(relay.run())));
     }
 
@@ -139,6 +150,13 @@ impl Rig {
     fn symptoms(&self) -> Vec<Name> {
         examine([&*self.progress]).into_iter().map(|symptom| symptom.name).collect()
     }
+}
+
+/// Returns a store whose identity is also its code for `replace-original`.
+fn store(identity: u64) -> Claimant {
+    let mut record = Record::new(Some(identity), identity);
+    record.renew(identity);
+    Claimant { record: record.into(), setting: None, now: UnixMillis(0) }
 }
 
 fn receipts_of_queue() -> Key {
@@ -247,6 +265,52 @@ async fn receipts_are_dropped_only_when_they_are_old_and_their_rows_are_gone() {
     rig.drained().await;
     rig.outbox.restore(with_rows);
     assert_eq!(rig.queue().await, "a b c a b");
+}
+
+#[tokio::test(start_paused = true)]
+async fn another_store_leaves_the_outbox_alone_until_it_is_handed_over() {
+    let mut rig = Rig::new();
+    sleep(MOMENT).await;
+    rig.relay = None;
+    let mut stranger = rig.stranger();
+    rig.commit(&["RPUSH q a"]);
+    sleep(MOMENT).await;
+    // A test cleaner empties the table while the owner is away.
+    rig.outbox.state().reader = None;
+    sleep(10 * MOMENT).await;
+    let [refusal] = &examine([&*stranger.progress])[..] else { panic!("{:?}", stranger.symptoms()) };
+    assert!(refusal.name == Name::NotTheOriginal && refusal.cause.contains("0000000000000002"));
+    rig.restart();
+    assert_eq!([rig.queue().await, stranger.queue().await], ["a", ""]);
+
+    assert!(Arc::make_mut(&mut stranger.store.record).replace_original(2, 3));
+    stranger.store.setting = Some(2);
+    stranger.restart();
+    sleep(MOMENT / 100).await;
+    rig.commit(&["RPUSH q b"]);
+    assert_eq!([rig.queue().await, stranger.queue().await], ["a", "b"]);
+    sleep(MOMENT).await;
+    assert_eq!([rig.symptoms(), stranger.symptoms()], [vec![Name::NotTheOriginal], vec![]]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_planned_demotion_waits_until_no_row_is_left_whose_commands_have_run() {
+    let mut rig = Rig::new();
+    rig.outbox.state().refuses_deletions = true;
+    rig.commit(&["RPUSH q a"]);
+    sleep(MOMENT).await;
+    assert!(rig.ask("FOLLOW DEMOTE PLANNED").await.contains("run them again"));
+    rig.restart();
+    assert!(rig.ask("FOLLOW DEMOTE PLANNED").await.contains("run them again"));
+
+    rig.outbox.state().refuses_deletions = false;
+    assert_eq!(rig.ask("FOLLOW DEMOTE PLANNED").await, "OK");
+    assert!(rig.outbox.state().pending.is_empty());
+    rig.commit(&["RPUSH q b"]);
+    sleep(10 * MOMENT).await;
+    assert_eq!((rig.ask("LRANGE q 0 -1").await, rig.outbox.state().pending.len()), ("a".to_owned(), 1));
+    rig.ask("FOLLOW PROMOTE FORCE").await;
+    assert_eq!(rig.queue().await, "a b");
 }
 
 #[test]

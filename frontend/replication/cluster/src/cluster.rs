@@ -28,6 +28,7 @@ use tercet_config::Config;
 use tercet_coordinator::Coordinator;
 use tercet_coordinator::cache::{CacheDatabases, CacheSettings};
 use tercet_coordinator::databases::numbering::CurrentNumbering;
+use tercet_home::{Claimant, Denial};
 use tercet_hub::Hub;
 use tercet_hub::backpressure::Backlog;
 use tercet_membership::MembershipHandle;
@@ -171,6 +172,11 @@ impl Cluster {
         places
             .into_iter()
             .filter_map(|(place, refusal)| Some(Symptom::new(Name::NotTheOriginal, refusal?).of(place)))
+    }
+
+    /// Returns the store as it may claim a place whose claim has just been read.
+    pub async fn claimant(&self) -> Result<Claimant, Denial> {
+        self.home.claimant().await?.ok_or(Denial::Undecided)
     }
 
     /// Waits until the previous frontend's transactions are taken over and clients can be served.

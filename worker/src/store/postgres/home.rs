@@ -11,6 +11,18 @@ use super::conninfo::Endpoint;
 use super::earlier::IS_KNOWN_COPY;
 use super::server::{hash, system_identifier};
 
+/// Returns the address of a server that was reached at one of these `endpoints`, without its directory.
+pub(super) fn address(endpoints: &[Endpoint], port: u32, ip: Option<IpAddr>) -> Address {
+    let servers = BTreeSet::from_iter(endpoints.iter().map(Endpoint::to_string));
+    let ip = ip.map(|ip| ip.to_canonical()).filter(|ip| !ip.is_loopback());
+    Address {
+        url: hash(&Vec::from_iter(servers).join(",")),
+        port,
+        ip: ip.map(|ip| hash(&ip.to_string())),
+        directory: None,
+    }
+}
+
 /// Reads the home of a database whose schema is migrated. `endpoints` are those of the worker's URL. It needs no
 /// privilege.
 ///
@@ -26,14 +38,8 @@ pub(super) async fn read(client: &Client, endpoints: &[Endpoint]) -> Result<Home
          FROM pg_database AS d WHERE datname = current_database()"
     );
     let row = client.query_one(&sql, &[]).await?;
-    let servers = BTreeSet::from_iter(endpoints.iter().map(Endpoint::to_string));
-    let ip = row.get::<_, Option<IpAddr>>(6).map(|ip| ip.to_canonical()).filter(|ip| !ip.is_loopback());
-    let address = Address {
-        url: hash(&Vec::from_iter(servers).join(",")),
-        port: row.get(5),
-        ip: ip.map(|ip| hash(&ip.to_string())),
-        directory: row.get::<_, Option<&str>>(7).map(hash),
-    };
+    let directory = row.get::<_, Option<&str>>(7).map(hash);
+    let address = Address { directory, ..address(endpoints, row.get(5), row.get(6)) };
     Ok(Home {
         system: system_identifier(client).await?.map(i64::cast_unsigned),
         database: row.get(0),

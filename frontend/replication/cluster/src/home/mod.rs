@@ -11,6 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tercet_common::home::Boot;
 use tercet_common::{Content, PartitionId, UnixMillis};
+use tercet_config::OutboxPlace;
 use tercet_coordinator::OpError;
 use tercet_core::transactions::names;
 use tercet_home::{Claimant, Denial, RENEWAL_INTERVAL, Record, Refusal, Sighting};
@@ -114,6 +115,10 @@ impl HomeKeeper {
         record.arrive(ring, &sightings, rand::random);
         self.obey_setting(&mut record);
         self.update(&mut record, true);
+        // No clone can reach an outbox in the store's own database, so its claim needs only one renewal.
+        if self.context.config.outbox == Some(OutboxPlace::OwnDatabase) {
+            record.renew(self.tenure);
+        }
         // A store whose disks are full must still serve, so that keys can be deleted.
         let is_stored = stored.as_ref() == Some(&record) || self.store(&record).await.is_ok();
         *self.known.lock() = Some(Known { record: Arc::new(record), is_stored });
@@ -145,8 +150,8 @@ impl HomeKeeper {
         }
         if let Some(code) = record.code_of_copy() {
             tracing::warn!(
-                "this store is a copy of another one, so it has its own identity, and leaves the original's archive and \
-                 `snapshot-dir` alone. Only if the original is gone for good, start with `--replace-original \
+                "this store is a copy of another one, so it has its own identity, and leaves the original's archive, \
+                 outbox and `snapshot-dir` alone. Only if the original is gone for good, start with `--replace-original \
                  {code:016x}`, which takes over those and its second sites, and locks it out"
             );
         }
@@ -157,7 +162,9 @@ impl HomeKeeper {
         if let Some(ring) = self.workers.ring() {
             record.follow(&self.sightings(), |uuid| ring.config.members.iter().any(|it| it.uuid == uuid));
         }
-        if is_renewal_due && (self.context.config.archive.is_some() || self.snapshot_dir().is_some()) {
+        let config = &self.context.config;
+        let has_outbox = matches!(config.outbox, Some(OutboxPlace::Url(_)));
+        if is_renewal_due && (config.archive.is_some() || has_outbox || self.snapshot_dir().is_some()) {
             record.renew(self.tenure);
         }
     }

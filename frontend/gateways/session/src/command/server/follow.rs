@@ -205,7 +205,7 @@ fn demote(context: &mut SessionContext<'_>, mut args: Args) -> Result<Pending, C
     let (gateway, is_planned) = (context.gateway.clone(), args.take_keyword("PLANNED"));
     args.finish()?;
     Ok(atomic::start(async move {
-        gateway.replication.site.demote(is_planned, &gateway.replication.source.followers()).await?;
+        gateway.replication.demote(is_planned).await?;
         announce_site_role(&gateway);
         Ok(Reply::OK)
     }))
