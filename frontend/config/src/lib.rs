@@ -277,7 +277,7 @@ settings! {
         #[setting("archive", "URL|off", parse = archive_or_off, compare = as_location)]
         pub archive: Option<Location> = None,
 
-        /// Once, take over the archive, `snapshot-dir` and identity of the store that this one was copied or restored from.
+        /// Once, take over the archive, outbox, `snapshot-dir` and identity of the store that this one replaces.
         /// That locks the original out, so never give it to a copy for tests
         #[setting("replace-original", "CODE", parse = replacement_code, compare = never)]
         /// The store names the code. It is valid for that store alone, and only once.
