@@ -99,7 +99,9 @@ impl Claimant {
     pub fn claim(&self, found: Found<'_>, interval: Duration) -> Result<Claim, Denial> {
         let claim = self.overrule(found)?;
         let is_used = |order| matches!(found, Found::Claim(earlier) if earlier.orders.contains(&order));
-        if self.order().is_none_or(is_used) {
+        // A store that has stayed a copy was only told to take its own places back.
+        let is_meant = self.record.original.is_none() || self.is_own_past(found);
+        if !is_meant || self.order().is_none_or(is_used) {
             self.check(found, interval)?;
         }
         Ok(claim)
@@ -143,9 +145,13 @@ impl Claimant {
     /// Returns the refusal of a place in which this was found.
     pub fn refusal(&self, found: Found<'_>) -> Denial {
         // A staging copy that is restored in place must get its own archive back without becoming production.
-        let is_own_past = matches!(found, Found::Claim(claim) if claim.identity == self.record.identity);
-        let code = self.record.code_of_copy().filter(|_| !is_own_past).unwrap_or(self.record.code);
+        let code =
+            self.record.code_of_copy().filter(|_| !self.is_own_past(found)).unwrap_or(self.record.code);
         Denial::Refused(Refusal { code })
+    }
+
+    fn is_own_past(&self, found: Found<'_>) -> bool {
+        matches!(found, Found::Claim(claim) if claim.identity == self.record.identity)
     }
 }
 

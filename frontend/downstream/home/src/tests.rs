@@ -242,10 +242,9 @@ fn a_restored_copy_gets_its_own_place_back_and_stays_a_copy() {
     let (mut staging, mut place) = (original.dumped(), None);
     let backup = staging.clone();
     staging.run(&mut place, 3).unwrap();
-    let mut restored = backup.started().replacing(&place);
+    let restored = backup.started().replacing(&place);
     restored.write(&mut place).unwrap();
     assert_eq!(restored.record.identity(), staging.record.identity());
-    restored.setting = None;
     restored.refused(&originals_place);
 }
 
