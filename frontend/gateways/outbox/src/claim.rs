@@ -66,10 +66,16 @@ impl Applicant<'_> {
         };
         let found = Found::Claim(&earlier.claim);
         // A schema has only one store at a time, whether that was copied, restored or begun afresh.
-        let is_resident = schema.is_some() && earlier.schema.as_deref() == *schema;
-        if is_resident || is_copy(here, &earlier.location) && !was_refused {
+        // The store in another schema of this database has been copied together with its outbox.
+        let is_free = match schema.zip(earlier.schema.as_deref()) {
+            Some((own, readers)) => own == readers,
+            None => is_copy(here, &earlier.location) && !was_refused,
+        };
+        if is_free {
             return claimant.overrule(found);
         }
+        // An order is meant for the claim at the tenure's start, and a later claim may not know that it has been used.
+        let claimant = Claimant { setting: claimant.setting.filter(|_| !was_refused), ..claimant.clone() };
         let inherited =
             || predecessor.and_then(|(source, token)| claimant.inherit(&earlier.claim, source, token));
         claimant.claim(found, Duration::ZERO).or_else(|denial| inherited().ok_or(denial))
@@ -145,6 +151,22 @@ mod tests {
         for stranger in [store(3, Some("staging")), store(3, None)] {
             assert_matches!(stranger.decide(Some(&afresh), here), Err(Denial::Refused(_)));
         }
+        let dumped = Location { home: Home { database: 1, ..here.home }, ..here };
+        assert_matches!(store(3, Some("staging")).decide(Some(&afresh), dumped), Err(Denial::Refused(_)));
+        assert!(store(4, Some("tercet")).decide(Some(&afresh), dumped).is_ok());
+    }
+
+    #[test]
+    fn an_order_that_is_left_over_does_not_take_a_claim_that_was_made_anew() {
+        let (mut heir, here) = (store(2, None), Location::default());
+        let reader = store(1, None).decide(None, here).unwrap();
+        let Err(Denial::Refused(refusal)) = heir.decide(Some(&reader), here) else {
+            panic!("it is a stranger")
+        };
+        assert!(std::sync::Arc::make_mut(&mut heir.claimant.record).replace_original(refusal.code(), 9));
+        heir.claimant.setting = Some(refusal.code());
+        assert!(heir.decide(Some(&reader), here).is_ok());
+        assert!(Applicant { was_refused: true, ..heir }.decide(Some(&reader), here).is_err());
     }
 
     #[test]

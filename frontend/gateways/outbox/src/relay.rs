@@ -107,6 +107,7 @@ impl Relay {
             loop {
                 if self.gateway.coordinator.is_read_only() {
                     // The outbox belongs to the site that takes writes.
+                    self.tenancy.forget_refusal();
                     self.progress.set_refusal(None);
                     self.progress.caught_up(Instant::now());
                     self.stand_aside().await;

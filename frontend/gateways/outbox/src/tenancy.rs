@@ -40,6 +40,11 @@ impl Tenancy {
         self.held = None;
     }
 
+    /// Forgets a refusal, because a second site may come to own the outbox.
+    pub(crate) fn forget_refusal(&mut self) {
+        self.was_refused = false;
+    }
+
     /// Returns the name under which the store may read the outbox. It claims the outbox or renews the claim if that is due.
     pub(crate) async fn hold(
         &mut self,
