@@ -513,15 +513,13 @@ impl Engine {
         let mut stopped = pin!(stop.cancelled());
         loop {
             let gate = self.gate.read().await;
-            let mut next = self.with(Replica::next_scan);
-            while let Some((id, job)) = next {
-                let outcome = scans::run(&*self.store, job).await;
-                if let Some(error) = failure(&outcome) {
+            while let Some(next) = self.with(scans::Next::take) {
+                let outcomes = next.run(&*self.store).await;
+                if let Some(error) = outcomes.iter().find_map(|(_, outcome)| failure(outcome)) {
                     warn!(%error, "a scan failed");
                 }
-                next = self.with(|replica| {
-                    replica.on_scan(id, outcome);
-                    replica.next_scan()
+                self.with(|replica| {
+                    outcomes.into_iter().for_each(|(id, outcome)| replica.on_scan(id, outcome))
                 });
             }
             drop(gate);

@@ -44,6 +44,7 @@ jobs! {
     SpaceSurvey = "space-survey", 2.0, 1.0, "Samples the keys, to tell what takes the space.";
     // Upkeep, which the cluster does by itself:
     Checkpoint = "checkpoint", 1.0, 0.5, "Moves changes from the transaction log to their keys.";
+    KeyFilters = "key-filters", 1.0, 0.5, "Lists the keys' hashes, so that a new key needs no read.";
     Copy = "copy", 1.0, 0.5, "Copies partitions to their new workers.";
     Repair = "repair", 1.0, 0.5, "Repairs copies that are damaged or have missed writes.";
     UncertainWrites = "uncertain-writes", 1.0, 0.5, "Settles the uncertain writes of earlier frontends.";

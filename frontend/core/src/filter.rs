@@ -1,15 +1,15 @@
 //! Bloom filters: they let the owner of a partition know that a key does not exist, without reading
 //! it. The rules: `docs/protocol/reads.md#bloom-filters`.
 //!
-//! A filter is built from the replicas' digests, in the order of hashes. Each read that finds no
-//! value fetches one more stretch. So filters are built only where they save reads, and at a cost in
-//! proportion to those reads.
+//! A filter is built from the replicas' digests, a *stretch* of hashes at a time. A take-over asks for the build, and
+//! the shell carries it out in *steps*, each of which fetches the next stretches of many partitions together.
 //!
 //! A Bloom filter cannot forget a key, so a name that is used again after its deletion costs a read. A filter
 //! is therefore built again, once deletions and such reads have earned enough *credit* to pay for that.
 
 mod bloom;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tercet_common::mutants::{self, Mutant};
@@ -25,15 +25,17 @@ use crate::reach::Reach;
 use crate::read_index::Reports;
 
 const STRETCH_ROWS: u32 = 1_024;
-/// The number of unanswered digest requests at which a core starts to fetch no further stretch of a filter.
-const CALLS_MAX: usize = 8;
+/// The most stretches that a core fetches in one step.
+const STEP_STRETCHES_MAX: usize = 64;
 /// The credit for a deleted key. A filter is due for a rebuild when half of its keys are gone.
 const CREDIT_PER_DELETION: usize = 2;
 /// The credit for a read that found no value although the filter has the key. A build fetches about this many key
 /// hashes for the cost of one read.
 const CREDIT_PER_READ: usize = 16;
-/// How long the build of a filter pauses after the request for a stretch of key hashes has failed.
+/// How long the build of a filter pauses after the request for a stretch of key hashes has failed. The pause doubles with
+/// each further failure, up to [`RETRY_DOUBLINGS_MAX`] times.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+const RETRY_DOUBLINGS_MAX: usize = 6;
 /// How long a partition waits before it builds a filter again, after one did not fit the memory budget.
 const OVER_BUDGET_PAUSE: Duration = Duration::from_mins(5);
 /// A filter that has answered nothing for this long is dropped if the budget is spent, or if a rebuild is due.
@@ -45,13 +47,18 @@ const FIRST_HASH: KeyHash = KeyHash([0; 16]);
 ///
 /// Invariant: a filter never excludes a key that has a chosen value, unless a put of that key is under way or the
 /// filter's term has ended.
-#[derive(Default)]
+#[derive(smart_default::SmartDefault)]
 pub(super) struct Filters {
     /// The memory that Bloom filters may use, or `None` if this core keeps no filters.
     budget: Option<FilterBudget>,
     /// The filters, by partition. There are none without a budget.
     filters: Vec<Filter>,
-    /// The number of digest requests that have not been answered.
+    /// The partitions whose filters are to be built, or to be built further.
+    wanted: BTreeSet<PartitionId>,
+    /// The mean number of rows in the latest stretches, by which a step is sized.
+    #[default(STRETCH_ROWS as usize)]
+    stretch_rows: usize,
+    /// The number of digest requests that have not been answered. All belong to one step.
     calls: usize,
     /// The number of the latest stretch that was requested, by which answers to earlier requests are
     /// recognized.
@@ -70,6 +77,8 @@ struct Filter {
     skipped: usize,
     /// The build that is under way.
     build: Option<Build>,
+    /// Whether the wanted build would have saved a read. It then goes first, and may take the memory of idle filters.
+    is_missed: bool,
     /// The number of stretches whose requests have failed. It selects the replica that the next request
     /// avoids, so that each failure leads to another quorum.
     failures: usize,
@@ -168,11 +177,12 @@ impl Filters {
     }
 
     /// Discards the partition's filter at the start of a new term. If `is_blank`, the quorum has never stored
-    /// anything in the partition, so an empty filter is complete at once.
+    /// anything in the partition, so an empty filter is complete at once. Otherwise a build is wanted.
     pub(super) fn reset(&mut self, id: PartitionId, is_blank: bool) {
         let Some(filter) = self.filters.get_mut(id.index()) else { return };
         if !filter.is_kept() || !mutants::on(Mutant::FilterOverTerms) {
             *filter = Filter { complete: is_blank.then(Bloom::default), ..Filter::default() };
+            self.wanted.extend((!is_blank).then_some(id));
         }
     }
 
@@ -235,23 +245,54 @@ impl Filters {
     }
 
     /// Notes the result of a read from the replicas that a Bloom filter could have saved, had it excluded the key.
-    /// If the key has no value, the filter earns credit. Returns the calls for its next stretch, if one is due.
-    pub(super) fn note_read(
-        &mut self,
-        key: &Key,
-        found: Option<&Row>,
-        reach: &Reach,
-    ) -> Option<(Replicas, Target, ReplicaRequest)> {
+    /// If the key has no value, the filter earns credit. Returns whether a build has thereby become wanted.
+    pub(super) fn note_read(&mut self, key: &Key, found: Option<&Row>) -> bool {
         if !is_filtered(key) || found.is_some_and(|row| !matches!(row.content, Content::Tombstone)) {
-            return None;
+            return false;
         }
-        let (id, group, now) = (key.partition(), reach.group(), reach.clock.now());
-        let filter = self.filters.get_mut(id.index())?;
+        let Some(filter) = self.filters.get_mut(key.partition().index()) else { return false };
         if filter.build.is_none() && !filter.excludes(key.hash()) {
             filter.earn(CREDIT_PER_READ);
         }
-        let is_due = filter.wants_stretch() && now >= filter.paused_until && self.calls < CALLS_MAX;
-        let generation = reach.partition.open().filter(|_| is_due)?.generation;
+        filter.is_missed = filter.build.is_some() || filter.wants_stretch();
+        filter.is_missed && self.wanted.insert(key.partition())
+    }
+
+    /// Returns the time from which a step has work, or `None` if no build is wanted.
+    pub(super) fn due_at(&self) -> Option<Duration> {
+        self.wanted.iter().map(|id| self.filters[id.index()].paused_until).min()
+    }
+
+    /// Whether a step is under way.
+    pub(super) fn is_building(&self) -> bool {
+        self.calls > 0
+    }
+
+    /// Returns the partitions of a step that fetches about this many rows, each to be passed to [`Self::begin_stretch`].
+    /// There are none while a step is under way.
+    pub(super) fn next_step(&self, rows: usize, now: Duration) -> Vec<PartitionId> {
+        let is_due = |id: &PartitionId| !self.is_building() && now >= self.filters[id.index()].paused_until;
+        let mut due = Vec::from_iter(self.wanted.iter().copied().filter(is_due));
+        due.sort_by_key(|id| !self.filters[id.index()].is_missed);
+        due.truncate((rows / self.stretch_rows.max(1)).clamp(1, STEP_STRETCHES_MAX));
+        due
+    }
+
+    /// Returns the calls for the next stretch of a partition's filter. If there are none, the build pauses or is no
+    /// longer wanted.
+    pub(super) fn begin_stretch(
+        &mut self,
+        id: PartitionId,
+        reach: &Reach,
+    ) -> Option<(Replicas, Target, ReplicaRequest)> {
+        let (filter, group, now) = (&mut self.filters[id.index()], reach.group(), reach.clock.now());
+        if !filter.wants_stretch() || reach.partition.ownership.promise().is_none() {
+            self.wanted.remove(&id);
+            return None;
+        }
+        // The pause stands if the partition is held, or lacks a quorum.
+        filter.paused_until = now + RETRY_AFTER;
+        let generation = reach.partition.open()?.generation;
         let is_source =
             |w| reach.partition.ownership.has_promised(w) || mutants::on(Mutant::FilterUnpromised);
         let avoided = group.replicas.iter().rev().nth(filter.failures % group.replicas.len().max(1));
@@ -263,7 +304,7 @@ impl Filters {
         }
         self.round = self.round.wrapping_add(1);
         self.calls += sources.len();
-        filter.used_at = now;
+        (filter.used_at, filter.paused_until) = (now, now);
         if filter.build.is_none() {
             filter.credit = 0;
             filter.skipped = 0;
@@ -298,17 +339,22 @@ impl Filters {
                 || mutants::on(Mutant::FilterOverMinorityFlush)
         };
         let Some(digest) = digest_of(answer).filter(agrees) else {
+            filter.paused_until = now + RETRY_AFTER * (1 << filter.failures.min(RETRY_DOUBLINGS_MAX));
             filter.failures += 1;
-            filter.paused_until = now + RETRY_AFTER;
             return;
         };
+        self.stretch_rows = (3 * self.stretch_rows + digest.entries.len()) / 4;
         stretch.digests.push(digest);
         if stretch.digests.len() < stretch.asked {
             build.stretch = Some(stretch);
-        } else if let Some(budget) = &self.budget
-            && filter.extend(&stretch.digests, budget).is_err()
-        {
-            self.evict_for(id, now);
+            return;
+        }
+        let fits = self.budget.as_ref().is_some_and(|budget| filter.extend(&stretch.digests, budget).is_ok());
+        if filter.build.is_none() {
+            self.wanted.remove(&id);
+            if std::mem::take(&mut filter.is_missed) && !fits {
+                self.evict_for(id, now);
+            }
         }
     }
 
@@ -363,18 +409,38 @@ mod tests {
     }
 
     #[test]
-    fn misses_fetch_one_stretch_at_a_time_from_promised_replicas_and_pause_after_a_failure() {
+    fn a_take_over_wants_one_stretch_at_a_time_from_promised_replicas_and_failures_pause_ever_longer() {
         let (mut parts, mut filters) = (Parts::owned(), filters(false));
-        let (asked, Target::Filter(id, round), _) =
-            filters.note_read(&key("k"), None, &parts.reach()).unwrap()
-        else {
-            panic!()
-        };
-        assert_eq!(asked.as_slice(), [0, 1]);
-        assert!(filters.note_read(&key("k"), None, &parts.reach()).is_none());
-        filters.answered(id, round, Answer::Lost, parts.reach().partition, ms(0));
-        assert!(filters.note_read(&key("k"), None, &parts.reach()).is_none());
-        parts.clock.advance_to(RETRY_AFTER);
-        assert!(filters.note_read(&key("k"), None, &parts.reach()).is_some());
+        for pause in [RETRY_AFTER, 2 * RETRY_AFTER] {
+            let now = parts.clock.now();
+            let [id] = filters.next_step(1, now)[..] else { panic!() };
+            let (asked, Target::Filter(_, round), _) = filters.begin_stretch(id, &parts.reach()).unwrap()
+            else {
+                panic!()
+            };
+            assert_eq!(asked.as_slice(), [0, 1]);
+            assert_eq!(filters.next_step(1, now), []);
+            (0..2).for_each(|_| filters.answered(id, round, Answer::Lost, parts.reach().partition, now));
+            assert_eq!((filters.next_step(1, now), filters.due_at()), (vec![], Some(now + pause)));
+            parts.clock.advance_to(now + pause);
+        }
+    }
+
+    #[test]
+    fn a_build_without_a_quorum_pauses() {
+        let (mut parts, mut filters) = (Parts::owned(), filters(false));
+        parts.lose(&[0, 1]);
+        assert!(filters.begin_stretch(key("k").partition(), &parts.reach()).is_none());
+        assert_eq!(filters.due_at(), Some(RETRY_AFTER));
+    }
+
+    #[test]
+    fn a_step_covers_many_partitions_and_begins_with_those_that_reads_have_missed() {
+        let mut filters = Filters::default();
+        filters.enable(FilterBudget::new(1 << 20), PartitionId::all().count());
+        PartitionId::all().for_each(|id| filters.reset(id, false));
+        assert!(!filters.note_read(&key("k"), None), "the take-over has asked for it already");
+        let step = filters.next_step(8 * STRETCH_ROWS as usize, ms(0));
+        assert_eq!((step.len(), step[0]), (8, key("k").partition()));
     }
 }

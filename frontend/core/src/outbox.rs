@@ -66,6 +66,8 @@ pub struct Outbox {
     pub tombstones: Vec<Key>,
     /// Whether reads wait for a read-index check, which the shell must begin with [`crate::Core::prove`].
     pub read_index_due: bool,
+    /// Whether a Bloom filter may have become due, or a step of [`crate::Core::build_filters`] has ended.
+    pub filters_changed: bool,
     /// The large values to move between this frontend and the replicas.
     pub transfers: Vec<Transfer>,
     /// The large values to write as pages.

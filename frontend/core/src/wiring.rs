@@ -287,7 +287,8 @@ impl Core {
                 self.on_partition(id, |partition, _, _| partition.flush_answered(round, worker, answer))
             }
             Target::Filter(id, round) => {
-                self.filters.answered(id, round, answer, &self.partitions[id], self.clock.now())
+                self.filters.answered(id, round, answer, &self.partitions[id], self.clock.now());
+                self.out.filters_changed |= !self.filters.is_building();
             }
             Target::Promises { round, asked_at } => self.promises_answered(round, asked_at, worker, answer),
             // No operation waits for this answer, but it may show that the replica has missed a write.

@@ -529,6 +529,7 @@ impl World {
         if core.out.read_index_due {
             core.prove();
         }
+        core.build_filters(usize::MAX);
         core.check_invariants();
         let out = std::mem::take(&mut core.out);
         let next = core.next_timer();

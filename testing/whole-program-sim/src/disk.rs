@@ -18,9 +18,9 @@ use tercet_common::{
 use tercet_proto::v1::{RegisterRecord, RingConfiguration};
 use tercet_ring::RingConfig;
 use tercet_worker::store::{
-    self, CommitBatch, CommitOutcome, Conflict, KeyCounts, ListOptions, Listing, Loaded, LooseBody,
-    MemoryDisk, MemoryStore, Page, PartitionChange, PieceOf, Reserve, RingRegister, RowAddress, RowId,
-    ScanOptions, ScrubShare, Store, StoreError, Stretch, Usage,
+    self, CommitBatch, CommitOutcome, Conflict, DigestRange, KeyCounts, ListOptions, Listing, Loaded,
+    LooseBody, MemoryDisk, MemoryStore, Page, PartitionChange, PieceOf, Reserve, RingRegister, RowAddress,
+    RowId, ScanOptions, ScrubShare, Store, StoreError, Stretch, Usage,
 };
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -304,6 +304,7 @@ impl Store for SlowStore {
         fn list(from: RowId, options: ListOptions) -> Listing;
         fn count(partitions: Vec<PartitionId>, except: BTreeSet<RowId>, now: UnixMillis) -> KeyCounts;
         fn digest(partition: PartitionId, from: KeyHash, limit: usize) -> Stretch;
+        fn digests(ranges: Vec<DigestRange>) -> Vec<Stretch>;
         fn look(partition: PartitionId, hashes: Vec<KeyHash>) -> Vec<DigestEntry>;
         fn changes(since: u64, limit: usize) -> Changes;
         fn remember(notes: PeerProgress) -> ();

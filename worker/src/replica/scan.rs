@@ -12,7 +12,7 @@ use tercet_common::sync::{Changes, Digest, DigestEntry, PartitionState, PeerProg
 use tercet_common::{KeyHash, PartitionId, Refusal, ReplicaReply, Row, SyncReply};
 
 use super::{Replica, Ticket};
-use crate::store::{ScrubShare, StoreError, Stretch};
+use crate::store::{DigestRange, ScrubShare, StoreError, Stretch};
 
 /// Identifies a running scan, from [`Replica::next_scan`] until its outcome is given to [`Replica::on_scan`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -108,6 +108,13 @@ impl Replica {
         let (id, job) = (ScanId(self.next_id()), scan.job.clone());
         self.scans.running.insert(id, (scan, holes));
         Some((id, job))
+    }
+
+    /// Takes the next scan like [`Self::next_scan`], but only if it is a digest of at most `rows_max` rows.
+    pub fn next_digest(&mut self, rows_max: usize) -> Option<(ScanId, DigestRange)> {
+        let ScanJob::Digest { partition, from, limit } = self.scans.ready.front()?.job else { return None };
+        let (id, _) = (limit <= rows_max).then(|| self.next_scan())??;
+        Some((id, DigestRange { partition, from, limit }))
     }
 
     pub fn on_scan(&mut self, id: ScanId, outcome: Result<ScanResult, StoreError>) {

@@ -457,6 +457,14 @@ impl Lister {
     }
 }
 
+/// The arguments of one [`Store::digest`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DigestRange {
+    pub partition: PartitionId,
+    pub from: KeyHash,
+    pub limit: usize,
+}
+
 pub(crate) fn digest_entry(hash: KeyHash, row: &Row) -> DigestEntry {
     let flushable = row.key.database() == Database::ZERO;
     DigestEntry {
@@ -658,6 +666,16 @@ pub trait Store: Send + Sync + 'static {
     /// The ballots of up to `limit` rows of a partition from the hash `from` on, tombstones too.
     /// Reads no values.
     fn digest(&self, partition: PartitionId, from: KeyHash, limit: usize) -> StoreFuture<'_, Stretch>;
+    /// Returns the [digest](Self::digest) of each range, in order. A store over a network makes one round trip for all.
+    fn digests(&self, ranges: Vec<DigestRange>) -> StoreFuture<'_, Vec<Stretch>> {
+        Box::pin(async move {
+            let mut stretches = Vec::with_capacity(ranges.len());
+            for DigestRange { partition, from, limit } in ranges {
+                stretches.push(self.digest(partition, from, limit).await?);
+            }
+            Ok(stretches)
+        })
+    }
     /// Returns the ballots of the rows with these hashes, sorted by hash and each once. Rows that are absent or
     /// below the flush ballot are left out.
     fn look(&self, partition: PartitionId, hashes: Vec<KeyHash>) -> StoreFuture<'_, Vec<DigestEntry>>;

@@ -82,6 +82,7 @@ macro_rules! tests {
             a_change_is_refused_whole
             changes_and_commits_at_once_all_end
             a_digest_walks_a_partition_in_stretches
+            digests_of_several_ranges_equal_single_ones
             a_lookup_by_hash_omits_absent_and_flushed_rows
             the_journal_lists_written_keys_and_flushes
             a_stretch_of_the_journal_is_bounded_and_never_torn
@@ -650,6 +651,25 @@ pub(crate) async fn large_values_and_any_bytes_survive(fixture: &dyn Fixture) {
     put(&*store, rows.clone()).await;
     let places = rows.iter().map(place_of).collect();
     assert_eq!(store.read(places).await.unwrap(), rows.into_iter().map(Some).collect::<Vec<_>>());
+}
+
+pub(crate) async fn digests_of_several_ranges_equal_single_ones(fixture: &dyn Fixture) {
+    let (store, _) = opened(fixture).await;
+    let rows = Vec::from_iter((0..30).map(|n| row(&format!("{{{}}}{n}", n % 3), n + 1, "v")));
+    put(&*store, rows.clone()).await;
+    let range = |row: &Row, from, limit| super::DigestRange { partition: row.key.partition(), from, limit };
+    let (first, empty) = (KeyHash([0; 16]), row("{3}", 1, ""));
+    let ranges = vec![
+        range(&rows[2], first, 4),
+        range(&empty, first, 4),
+        range(&rows[0], first, 100),
+        range(&rows[2], rows[2].key.hash(), 1),
+    ];
+    let stretches = store.digests(ranges.clone()).await.unwrap();
+    assert_eq!(Vec::from_iter(stretches.iter().map(|it| it.entries.len())), [4, 0, 10, 1]);
+    for (range, stretch) in ranges.into_iter().zip(stretches) {
+        assert_eq!(store.digest(range.partition, range.from, range.limit).await, Ok(stretch));
+    }
 }
 
 pub(crate) async fn the_same_bytes_are_a_key_in_each_database(fixture: &dyn Fixture) {

@@ -31,17 +31,21 @@ fn is_digest(packet: &Packet) -> bool {
     matches!(packet, Packet::Request { request: ReplicaRequest::Sync(_), .. })
 }
 
-/// Reads a missing key that the filter does not exclude, and returns how many digests that read requests.
+/// Takes one step of building the filters, and returns how many digests it requests.
+fn step(world: &mut World) -> usize {
+    world.with(0, |core| core.build_filters(1));
+    let digests = world.wire.iter().filter(|packet| is_digest(packet)).count();
+    world.run_all();
+    digests
+}
+
+/// Reads a missing key that the filter does not exclude, and then takes a [`step`].
 fn miss(world: &mut World) -> usize {
     let mut names = (0..).map(|n| format!("{{p}}missing{n}"));
     let name = names.find(|name| world.cores[0].cached(&key(name)).is_none()).unwrap();
     world.get(0, &name);
-    let mut digests = 0;
-    world.run(|packet| {
-        digests += usize::from(is_digest(packet));
-        false
-    });
-    digests
+    world.run_all();
+    step(world)
 }
 
 fn fill(world: &mut World, frontend: usize, keys: usize) -> Vec<String> {
@@ -72,7 +76,7 @@ pub(super) fn a_large_partition_is_covered_stretch_by_stretch() {
     let names = fill(&mut world, 1, 2_500);
     take_over(&mut world, |_| false);
     for digests in [2, 2, 2, 0] {
-        assert_eq!(miss(&mut world), digests);
+        assert_eq!(step(&mut world), digests);
         assert!(!names.iter().any(|name| is_absent(&mut world, name)));
     }
     assert!((0..1_000).filter(|n| is_absent(&mut world, &format!("{{p}}new{n}"))).count() > 990);
@@ -82,7 +86,8 @@ fn delete(world: &mut World, frontend: usize, name: &str) {
     world.write(frontend, name, true, |_, _| Change::Write(Content::Tombstone));
 }
 
-/// Reads these keys, which must have no value, and returns how many of the reads went to the replicas.
+/// Reads these keys, which must have no value, and returns how many of the reads went to the replicas. A [`step`] follows
+/// each.
 fn reads_in_vain(world: &mut World, names: &[String]) -> usize {
     let mut reads = 0;
     for name in names {
@@ -94,6 +99,7 @@ fn reads_in_vain(world: &mut World, names: &[String]) -> usize {
             false
         });
         assert_eq!(get.take(), Some(Ok(None)));
+        step(world);
     }
     reads
 }
@@ -210,8 +216,7 @@ pub(super) fn a_key_that_a_rival_wrote_is_found() {
         world.run_all();
         assert_eq!(text(&get.take().unwrap().unwrap().unwrap().row), "v");
         world.set(0, "{p}other", "v");
-        // A rebuild would mend a filter that has wrongly outlived the take-over.
-        world.run(is_digest);
+        world.run_all();
     }
 }
 
@@ -231,8 +236,7 @@ pub(super) fn a_put_that_overlaps_the_build_is_in_the_filter() {
     take_over(&mut world, |_| false);
     world.set(0, KEY, "v");
     let puts = std::mem::take(&mut world.wire);
-    world.get(0, "{p}missing");
-    world.run_until(is_digest);
+    world.with(0, |core| core.build_filters(1));
     world.run_until(|packet| !is_digest(packet));
     let digests = std::mem::replace(&mut world.wire, puts);
     world.run_all();

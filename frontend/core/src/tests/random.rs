@@ -183,6 +183,7 @@ fn play(seed: u64, mut world: World, mut ring: Option<&mut Ring>) -> [Vec<Event>
         {
             ring.step(&mut world, &mut random);
         }
+        (0..FRONTENDS).for_each(|frontend| world.with(frontend, |core| core.build_filters(1)));
         match random.below(100) {
             0..=79 if !world.wire.is_empty() => {
                 let at = random.below(world.wire.len());

@@ -156,6 +156,7 @@ impl Core {
             }
             Action::Owned { is_blank } => {
                 self.filters.reset(id, is_blank);
+                self.out.filters_changed |= !is_blank;
                 self.drive_flush(id);
                 self.wake_waiting(id);
             }

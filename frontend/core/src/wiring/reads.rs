@@ -26,6 +26,26 @@ impl Core {
         self.filters.enable(budget, self.partitions.ids().count());
     }
 
+    /// Returns the time from which [`Self::build_filters`] has work, or `None` if no filter is to be built. It moves forward
+    /// only with [`Outbox::filters_changed`].
+    pub fn filters_due_at(&self) -> Option<Duration> {
+        self.filters.due_at()
+    }
+
+    /// Begins a step of building the Bloom filters that are due, which fetches about this many key hashes from each
+    /// replica of a quorum. It does nothing while a step [is under way](Self::is_building_filters).
+    pub fn build_filters(&mut self, rows: usize) {
+        for id in self.filters.next_step(rows, self.clock.now()) {
+            if let Some((sources, target, request)) = self.filters.begin_stretch(id, reach!(self, id)) {
+                self.call_each(&sources, target, request);
+            }
+        }
+    }
+
+    pub fn is_building_filters(&self) -> bool {
+        self.filters.is_building()
+    }
+
     /// Makes this core ask for read leases of this length, unless it is zero. Call it before the first event.
     /// [`Self::reconfigure`] must be told of the log's partition, even if another core serves it.
     pub fn use_leases(&mut self, length: Duration, clock: LeaseClock, log: Option<(PartitionId, Group)>) {
@@ -288,13 +308,9 @@ impl Core {
         Some(Found { row: Arc::new(live), source: self.workers.name(source) })
     }
 
-    /// Tells the Bloom filter of a read that it could have saved, and fetches its next stretch if one is due.
+    /// Tells the Bloom filter of a read that it could have saved.
     pub(super) fn note_read(&mut self, key: &Key, found: Option<&Row>) {
-        if let Some((sources, target, request)) =
-            self.filters.note_read(key, found, reach!(self, key.partition()))
-        {
-            self.call_each(&sources, target, request);
-        }
+        self.out.filters_changed |= self.filters.note_read(key, found);
     }
 
     /// Read repair: re-sends the chosen version to replicas that were seen to lack it.

@@ -4,6 +4,7 @@
 //! operation, a batch of replies, a tick) takes the lock, feeds the core, and queues its requests
 //! on the links. It hands the results on after unlocking.
 
+mod filters;
 mod load;
 mod locked;
 mod operations;
@@ -24,6 +25,7 @@ use tercet_core::{
 };
 use tercet_links::link::MoreRequests;
 use tercet_os::fail_stop::or_abort;
+use tokio::sync::Notify;
 
 use self::load::Load;
 pub(crate) use self::locked::LockedCores;
@@ -75,6 +77,8 @@ pub(crate) struct Cores {
     cells: Vec<Mutex<Option<Core>>>,
     timers: Timers,
     rounds: Rounds,
+    /// Wakes the job that builds the Bloom filters: see [`Outbox::filters_changed`].
+    filters_changed: Notify,
     pub(crate) load: Load,
 }
 
@@ -88,7 +92,8 @@ impl Cores {
             tokio::runtime::Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
         let count = threads.div_ceil(THREADS_PER_CORE).clamp(1, CORES_MAX.min(context.partitions.count()));
         let (cells, timers) = ((0..count).map(|_| Mutex::new(None)).collect(), Timers::new(count));
-        Self { context, workers, outputs, cells, timers, rounds: Rounds::default(), load: Load::default() }
+        let (rounds, filters_changed, load) = Default::default();
+        Self { context, workers, outputs, cells, timers, rounds, filters_changed, load }
     }
 
     pub(crate) fn tuning(&self) -> Tuning {
@@ -310,6 +315,9 @@ impl Cores {
         self.timers.note(cell, core.next_timer());
         self.rounds.note(cell, take(&mut core.out.read_index_due), core.is_proving());
         let out = &mut core.out;
+        if take(&mut out.filters_changed) {
+            self.filters_changed.notify_one();
+        }
         let has_jobs = !out.transfers.is_empty() || !out.lacking.is_empty() || !out.packings.is_empty();
         let has_results = out.has_results();
         let has_outputs = has_results || has_jobs || !out.parked.is_empty();

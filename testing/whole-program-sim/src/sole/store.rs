@@ -16,9 +16,10 @@ use tercet_common::{Body, KeyHash, PartitionId, Piece, Promise, Row, UnixMillis}
 use tercet_monitoring::symptom::{Name, Symptom};
 use tercet_worker::Config;
 use tercet_worker::store::{
-    Applicant, CommitBatch, CommitOutcome, Conflict, Identity, KeyCounts, ListOptions, Listing, Loaded,
-    LooseBody, MemoryStore, Page, PartitionChange, PieceOf, RingRegister, RowAddress, RowId, SILENCE_MAX,
-    ScanOptions, Schema, ScrubShare, SoleStore, Store, StoreError, StoreFuture, Stretch, Usage, Used,
+    Applicant, CommitBatch, CommitOutcome, Conflict, DigestRange, Identity, KeyCounts, ListOptions, Listing,
+    Loaded, LooseBody, MemoryStore, Page, PartitionChange, PieceOf, RingRegister, RowAddress, RowId,
+    SILENCE_MAX, ScanOptions, Schema, ScrubShare, SoleStore, Store, StoreError, StoreFuture, Stretch, Usage,
+    Used,
 };
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -149,6 +150,7 @@ impl Store for RemoteStore {
         fn list(from: RowId, options: ListOptions) -> Listing;
         fn count(partitions: Vec<PartitionId>, except: BTreeSet<RowId>, now: UnixMillis) -> KeyCounts;
         fn digest(partition: PartitionId, from: KeyHash, limit: usize) -> Stretch;
+        fn digests(ranges: Vec<DigestRange>) -> Vec<Stretch>;
         fn look(partition: PartitionId, hashes: Vec<KeyHash>) -> Vec<DigestEntry>;
         fn changes(since: u64, limit: usize) -> Changes;
         fn remember(notes: PeerProgress) -> ();

@@ -6,9 +6,8 @@ use tercet_common::damage::Condition;
 use tercet_common::sync::{DigestEntry, SUMMARY_ROWS_MAX};
 use tercet_common::{Ballot, KeyHash, PartitionId};
 use tokio_postgres::Row as Stored;
-use tokio_postgres::types::ToSql;
 
-use super::super::{StoreError, Stretch, merge};
+use super::super::{DigestRange, StoreError, Stretch, merge};
 use super::Session;
 use super::columns::{HashColumn, ballot_at, check_index, has_damaged_header, smallint, wrong_index};
 use super::read::{Reading, query};
@@ -26,12 +25,14 @@ fn columns() -> String {
     )
 }
 
-/// The query for a digest: the ballots of up to `$3` rows of partition `$1`, from the key hash `$2` on. It walks the
-/// primary key, and reads no value.
+/// The query for digests: for each range, the ballots of up to `$3` rows of partition `$1`, from the key hash `$2` on. It
+/// walks the primary key once for each, and reads no value.
 pub(super) static DIGEST: LazyLock<String> = LazyLock::new(|| {
     format!(
-        "SELECT {}, e.partition = $1::smallint AND e.key_hash >= $2::bytea FROM tercet.entry AS e \
-         WHERE e.partition = $1::smallint AND e.key_hash >= $2::bytea ORDER BY e.key_hash LIMIT $3::bigint",
+        "SELECT {}, k.ord, e.partition = k.partition AND e.key_hash >= k.hash \
+         FROM unnest($1::smallint[], $2::bytea[], $3::bigint[]) WITH ORDINALITY AS k (partition, hash, most, ord) \
+         CROSS JOIN LATERAL (SELECT * FROM tercet.entry AS e \
+           WHERE e.partition = k.partition AND e.key_hash >= k.hash ORDER BY e.key_hash LIMIT k.most) AS e",
         columns()
     )
 });
@@ -47,33 +48,44 @@ pub(super) static LOOKUP: LazyLock<String> = LazyLock::new(|| {
     )
 });
 
-pub(super) async fn digest(
-    session: &Session,
-    partition: PartitionId,
-    from: KeyHash,
-    limit: usize,
-) -> Result<Stretch, StoreError> {
-    let limit = limit.clamp(1, DIGEST_ROWS_MAX);
+pub(super) async fn digests(session: &Session, ranges: &[DigestRange]) -> Result<Vec<Stretch>, StoreError> {
+    let limit = |range: &DigestRange| range.limit.clamp(1, DIGEST_ROWS_MAX);
+    let partitions = Vec::from_iter(ranges.iter().map(|range| smallint(range.partition)));
+    let hashes = Vec::from_iter(ranges.iter().map(|range| HashColumn(range.from.0)));
     // One more tells where the next stretch begins.
-    let (id, first, rows) = (smallint(partition), HashColumn(from.0), limit as i64 + 1);
-    let params: [&(dyn ToSql + Sync); 3] = [&id, &first, &rows];
+    let rows = Vec::from_iter(ranges.iter().map(|range| limit(range) as i64 + 1));
     let reading = Reading::begin(session).await;
-    let found = query(session, &DIGEST, &params).await?;
-    found.iter().try_for_each(check_index)?;
-    if !found.iter().map(|stored| stored.get::<_, HashColumn>(4)).is_sorted_by(|a, b| a < b) {
+    let mut found = Vec::from_iter(ranges.iter().map(|_| Vec::new()));
+    for stored in query(session, &DIGEST, &[&partitions, &hashes, &rows]).await? {
+        check_index(&stored)?;
+        found[stored.get::<_, i64>(8) as usize - 1].push(stored);
+    }
+    let stretch_of = |(range, found): (&DigestRange, Vec<Stored>)| {
+        stretch(&found, limit(range), session.purger.state().flush_of(range.partition))
+    };
+    let stretches = ranges.iter().zip(found).map(stretch_of).collect::<Result<Vec<_>, _>>()?;
+    Ok(reading.merged(stretches, |stretches, memtable, flush| {
+        let merged = |(range, stretch): (&DigestRange, Stretch)| {
+            merge::stretch(
+                stretch,
+                (range.partition, range.from),
+                limit(range),
+                memtable,
+                flush(range.partition),
+            )
+        };
+        ranges.iter().zip(stretches).map(merged).collect()
+    }))
+}
+
+/// Converts the result rows of one range, of which the one after the first `limit` begins the next stretch.
+fn stretch(found: &[Stored], limit: usize, flush: Ballot) -> Result<Stretch, StoreError> {
+    let hash = |stored: &Stored| KeyHash(stored.get::<_, HashColumn>(4).0);
+    if !found.iter().map(hash).is_sorted_by(|a, b| a < b) {
         return Err(wrong_index());
     }
-    let (mut stretch, flush) = (Stretch::default(), session.purger.state().flush_of(partition));
-    for (nth, stored) in found.iter().enumerate() {
-        if nth == limit {
-            stretch.next = Some(KeyHash(stored.get::<_, HashColumn>(4).0));
-        } else {
-            stretch.entries.extend(entry(stored, flush));
-        }
-    }
-    Ok(reading.merged(stretch, |stretch, memtable, flush| {
-        merge::stretch(stretch, (partition, from), limit, memtable, flush(partition))
-    }))
+    let entries = found.iter().take(limit).filter_map(|stored| entry(stored, flush)).collect();
+    Ok(Stretch { entries, next: found.get(limit).map(hash) })
 }
 
 pub(super) async fn look(

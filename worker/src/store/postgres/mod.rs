@@ -120,9 +120,9 @@ use self::server::Server;
 use super::journal_state::JournalState;
 use super::memo::{Memo, Moment};
 use super::{
-    CommitBatch, CommitOutcome, Conflict, KeyCounts, ListOptions, Listing, Loaded, LooseBody, Page,
-    PartitionChange, PieceOf, RingRegister, RowAddress, RowId, ScanOptions, ScrubShare, Store, StoreError,
-    StoreFuture, Stretch, Usage,
+    CommitBatch, CommitOutcome, Conflict, DigestRange, KeyCounts, ListOptions, Listing, Loaded, LooseBody,
+    Page, PartitionChange, PieceOf, RingRegister, RowAddress, RowId, ScanOptions, ScrubShare, Store,
+    StoreError, StoreFuture, Stretch, Usage,
 };
 use crate::Config;
 
@@ -662,7 +662,13 @@ impl Store for PostgresStore {
     }
 
     fn digest(&self, partition: PartitionId, from: KeyHash, limit: usize) -> StoreFuture<'_, Stretch> {
-        self.call(move |session| async move { digest::digest(&session, partition, from, limit).await })
+        Box::pin(
+            async move { Ok(self.digests(vec![DigestRange { partition, from, limit }]).await?.remove(0)) },
+        )
+    }
+
+    fn digests(&self, ranges: Vec<DigestRange>) -> StoreFuture<'_, Vec<Stretch>> {
+        self.call(move |session| async move { digest::digests(&session, &ranges).await })
     }
 
     fn look(&self, partition: PartitionId, hashes: Vec<KeyHash>) -> StoreFuture<'_, Vec<DigestEntry>> {

@@ -860,7 +860,7 @@ async fn every_statement_by_key_goes_through_its_index() {
         let writer = session.writers.get().await.unwrap();
         let (scan, read) =
             ("0::smallint, '', 1023::smallint, 1000, 250, 1000000, true", "'{1}', '{a}', 1000");
-        let (digest, look) = ("1::smallint, '', 4096".to_owned(), "1::smallint, '{a}'".to_owned());
+        let (digest, look) = ("'{1,2}', '{a,a}', '{4096,4096}'".to_owned(), "1::smallint, '{a}'".to_owned());
         let list = "7, '', 1023, 1000, 0, NULL, NULL, 1".to_owned();
         let evict = "1::smallint, '{a}', '{1}', '{1}', '{1}', '{1}', '{a}'".to_owned();
         for (client, name, sql, arguments, index) in [

@@ -59,6 +59,7 @@ pub fn run<'a>(
             later,
             cluster.run_upkeep(),
             cores.keep_cache_lease(),
+            cores.build_filters(),
             cluster.home.run(),
             health::follow_disks(&cluster.membership, || cluster.refresh()),
         );

@@ -6,7 +6,9 @@ use smallvec::SmallVec;
 use tercet_common::sync::HighWaterMark;
 use tercet_common::{Key, ReplicaReply};
 use tercet_coordinator::databases::numbering::Layout;
-use tercet_core::{CallOutcome, Completion, Lacking, Outbox, Packing, SideEffects, Transfer, WorkerIx};
+use tercet_core::{
+    CallKind, CallOutcome, Completion, Lacking, Outbox, Packing, SideEffects, Transfer, WorkerIx,
+};
 use tercet_links::link::Events;
 
 use super::Cluster;
@@ -101,7 +103,10 @@ impl Cluster {
         self.traffic.count_expired(counts.expired);
         self.healing.deletions.count_expiries(counts);
         self.instruments.counts(counts);
-        let timeouts = ended.iter().filter(|call| call.outcome == CallOutcome::Timeout);
+        // The digests for the Bloom filters may be slow on a cold disk, and come so many at once that they would open the
+        // breaker of a healthy worker.
+        let timeouts =
+            ended.iter().filter(|call| call.outcome == CallOutcome::Timeout && call.kind != CallKind::Sync);
         for peer in timeouts.filter_map(|call| self.workers.roster.get(call.worker)) {
             peer.link.timed_out(self);
         }
