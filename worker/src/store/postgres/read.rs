@@ -20,8 +20,10 @@ use super::{Session, excerpts, expired};
 
 /// The most keys that one statement reads.
 const READ_KEYS_MAX: usize = 1_024;
-/// Values up to this size come with the batch. Larger ones are fetched singly while there is room.
-const AT_ONCE_BYTES_MAX: i32 = 32 * 1024;
+/// Values up to this size always come with the batch. Larger ones may need a second statement.
+const AT_ONCE_BYTES_MIN: usize = 32 * 1024;
+/// The keys of a small batch share this many bytes, so that the pages of a collection need no second statement.
+const AT_ONCE_BYTES_SHARED: usize = 8 * 1024 * 1024;
 /// The most bytes of large values that one read returns. A single value may exceed it.
 const LARGE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The most rows that one page of a scan returns.
@@ -105,32 +107,25 @@ pub(super) async fn read(
     let mut checked = |place, stored: &Stored| {
         row_at(stored, place, 2, Some(1)).map_err(|damage| damaged.insert(row_id(place), damage)).ok()
     };
-    for chunk in missing.chunks(READ_KEYS_MAX) {
-        let partitions: Vec<i16> = chunk.iter().map(|at| smallint(keys[*at].0)).collect();
-        let hashes: Vec<HashColumn> = chunk.iter().map(|at| HashColumn(keys[*at].1.0)).collect();
-        for stored in query(session, &READ, &[&partitions, &hashes, &AT_ONCE_BYTES_MAX]).await? {
-            check_index(&stored)?;
-            let nth = unsigned(stored.get(0))?.saturating_sub(1) as usize;
-            let Some(at) = chunk.get(nth).copied() else { continue };
-            match stored.get::<_, Option<i32>>(2 + VALUE_LEN_COLUMN) {
-                Some(bytes) if (AT_ONCE_BYTES_MAX + 1..=INLINE_BYTES_MAX as i32).contains(&bytes) => {
-                    large.push((at, bytes as usize));
-                }
-                _ => found[at] = checked(keys[at], &stored),
-            }
+    let at_once = (AT_ONCE_BYTES_SHARED / missing.len().max(1)).clamp(AT_ONCE_BYTES_MIN, INLINE_BYTES_MAX);
+    for (at, stored) in read_rows(session, keys, &missing, at_once as i32).await? {
+        match stored.get::<_, Option<i32>>(2 + VALUE_LEN_COLUMN).map(|bytes| bytes as usize) {
+            Some(bytes) if (at_once + 1..=INLINE_BYTES_MAX).contains(&bytes) => large.push((at, bytes)),
+            _ => found[at] = checked(keys[at], &stored),
         }
     }
     large.sort_unstable();
-    let mut bytes_left = LARGE_BYTES_MAX;
-    for (nth, (at, bytes)) in large.into_iter().enumerate() {
-        if nth > 0 && bytes > bytes_left {
+    let (mut fitting, mut bytes_left) = (Vec::new(), LARGE_BYTES_MAX);
+    for (at, bytes) in large {
+        if !fitting.is_empty() && bytes > bytes_left {
             found.truncate(at);
             break;
         }
         bytes_left = bytes_left.saturating_sub(bytes);
-        let (partition, hash) = (smallint(keys[at].0), HashColumn(keys[at].1.0));
-        let stored = query(session, &READ, &[&[partition].as_slice(), &[hash].as_slice(), &i32::MAX]).await?;
-        found[at] = stored.first().and_then(|stored| checked(keys[at], stored));
+        fitting.push(at);
+    }
+    for (at, stored) in read_rows(session, keys, &fitting, i32::MAX).await? {
+        found[at] = checked(keys[at], &stored);
     }
     session.metrics.read_seconds.record(started.elapsed());
     // Rows of the memtable are checked too.
@@ -138,6 +133,26 @@ pub(super) async fn read(
         damaged.extend(row.as_ref().filter(|row| row.is_damaged()).map(|_| (row_id(*place), Damage::Header)));
     }
     if damaged.is_empty() { Ok(found) } else { Err(StoreError::Damaged(damaged)) }
+}
+
+/// Runs [`READ`] for the keys at the indexes `wanted`, and returns each row that exists with the index of its key.
+async fn read_rows(
+    session: &Session,
+    keys: &[(PartitionId, KeyHash)],
+    wanted: &[usize],
+    value_bytes_max: i32,
+) -> Result<Vec<(usize, Stored)>, StoreError> {
+    let mut rows = Vec::with_capacity(wanted.len());
+    for chunk in wanted.chunks(READ_KEYS_MAX) {
+        let partitions: Vec<i16> = chunk.iter().map(|at| smallint(keys[*at].0)).collect();
+        let hashes: Vec<HashColumn> = chunk.iter().map(|at| HashColumn(keys[*at].1.0)).collect();
+        for stored in query(session, &READ, &[&partitions, &hashes, &value_bytes_max]).await? {
+            check_index(&stored)?;
+            let nth = unsigned(stored.get(0))?.saturating_sub(1) as usize;
+            rows.extend(chunk.get(nth).map(|at| (*at, stored)));
+        }
+    }
+    Ok(rows)
 }
 
 pub(super) async fn scan(session: &Session, from: RowId, options: ScanOptions) -> Result<Page, StoreError> {
