@@ -21,10 +21,12 @@ mod cache;
 mod delta;
 mod format;
 mod garbage;
+mod missed;
 mod name;
 mod node;
 mod pager;
 mod prefetch;
+mod read_ahead;
 mod run;
 mod sizes;
 mod splice;
@@ -36,15 +38,18 @@ mod writer;
 pub(crate) use self::block::{Item, Pair, records_len};
 pub(crate) use self::format::{is_root, parse_root};
 pub use self::garbage::Sweep;
+pub use self::missed::{Missed, NodeId};
 pub(crate) use self::name::hash_tag;
 pub use self::name::{PageName, owner_of};
 pub use self::pager::{MemorySource, Pager, SUSPECTS_MAX, Source};
-pub use self::run::{Interrupt, blocking, blocking_within, catch_damage, inline, spend};
+pub use self::run::{
+    Interrupt, blocking, blocking_within, catch_damage, inline, inline_naming_misses, spend,
+};
 pub(crate) use self::run::{intact, leave_inline};
 pub use self::sizes::Sizes;
 pub(crate) use self::sizes::sizes;
 pub(crate) use self::tree::{Builder, End, Tree};
 pub(crate) use self::writer::{Root, Writer};
 
-/// The most nodes that a prefetch reads at once. Other clients' reads wait behind them.
+/// The most nodes that are read at once. Other clients' reads wait behind them.
 const PREFETCH_NODES_MAX: usize = 32;

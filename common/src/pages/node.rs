@@ -4,6 +4,7 @@
 //! dirty ─written─▶ stored and in memory ◀─loaded / evicted─▶ stored
 //! ```
 
+use std::slice;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -12,17 +13,12 @@ use smallvec::SmallVec;
 
 use super::block::Records;
 use super::cache::Charge;
-use super::format;
-use super::pager::{Lengths, Pin};
-use super::run::{Interrupt, interrupt, miss};
+use super::pager::{Lengths, Pager, Pin};
+use super::run::{Interrupt, interrupt, miss, misses};
+use super::{Missed, format, read_ahead};
 
-/// The most siblings that are loaded along with a missing node.
-const READ_AHEAD_MAX: usize = 16;
-/// The number of segments to load ahead on a miss at either end of an index, where a queue is consumed.
-const READ_AHEAD_AT_END: usize = 3;
-/// The number of missed nodes from which a run is treated as a scan and reads ahead. A command on one element misses
-/// fewer.
-const POINT_MISSES_MAX: usize = 8;
+/// The estimated memory of a node in bytes, including its pin but neither its first key nor its children.
+pub(super) const NODE_BYTES: usize = 512;
 
 /// The children of a node or root. Either all are blocks, or all are nodes of one height. No child is empty.
 pub(super) type Children = SmallVec<Child, 1>;
@@ -123,6 +119,15 @@ impl Child {
         self.node().is_some_and(|node| !node.is_in_memory())
     }
 
+    pub(super) fn is_segment(&self) -> bool {
+        self.node().is_some_and(|node| node.height == 0)
+    }
+
+    /// Returns the pager of this child, which must be a stored node.
+    pub(super) fn pager(&self) -> Arc<Pager> {
+        self.node().and_then(|node| node.pin()).expect("a missing node is a stored one").owner.pager.clone()
+    }
+
     pub(super) fn block(&self) -> Option<&Bytes> {
         match &self.link {
             Link::Block(block) => Some(block),
@@ -150,7 +155,7 @@ impl Node {
 
     /// Estimates the node's memory in bytes, including its pin but not its children.
     fn own_bytes(&self) -> usize {
-        512 + self.first.len()
+        NODE_BYTES + self.first.len()
     }
 
     /// Returns the pin on the node's stored pages, or `None` if the node is dirty.
@@ -218,7 +223,7 @@ impl Loaded {
         const BLOCK_OVERHEAD: usize = 256;
         let bytes =
             |child: &Child| child.node().map_or(child.bytes + BLOCK_OVERHEAD, |node| node.own_bytes());
-        let _charge = pin.owner.pager.cache.charge(children.iter().map(bytes).sum());
+        let _charge = pin.owner.pager.cache.charge(pin.location.height, children.iter().map(bytes).sum());
         Arc::new(Self { children, lengths, _charge })
     }
 }
@@ -272,41 +277,37 @@ pub(super) fn edit<T>(siblings: &mut [Child], nth: usize, change: impl FnOnce(&m
     result
 }
 
-/// Reads the `nth` of these nodes, along with the neighbours that the run is likely to need next.
+/// Reads the `nth` of these nodes, along with the siblings that are likely to be needed next.
 #[cold]
 fn load(siblings: &[Child], nth: usize) -> Arc<Loaded> {
-    let misses = miss();
-    let is_in_memory = |nth: usize| node_at(siblings, nth).is_in_memory();
-    let (is_first, is_last) = (nth == 0, nth + 1 == siblings.len());
-    let ahead = match misses {
-        POINT_MISSES_MAX.. => (misses / 2).min(READ_AHEAD_MAX),
-        _ if (is_first || is_last) && node_at(siblings, nth).height == 0 => READ_AHEAD_AT_END,
-        _ => 0,
+    let needed = slice::from_ref(&siblings[nth]);
+    let ahead = match siblings[nth].is_segment() {
+        true => read_ahead::neighbours(siblings, nth),
+        false => read_ahead::indexes(siblings, needed),
     };
-    let neighbours = if is_first || !is_last && is_in_memory(nth - 1) {
-        nth + 1..siblings.len().min(nth + 1 + ahead)
-    } else if is_last || is_in_memory(nth + 1) {
-        nth.saturating_sub(ahead)..nth
-    } else {
-        0..0
-    };
-    let is_cheap = |nth: usize| {
-        node_at(siblings, nth).height > 0 || siblings[nth].bytes <= super::sizes().page_bytes_max
-    };
-    let wanted = neighbours.filter(|nth| !is_in_memory(*nth) && is_cheap(*nth)).chain([nth]);
-    read(&Vec::from_iter(wanted.map(|nth| &siblings[nth])), misses)
+    read(needed, &ahead)
 }
 
-/// Loads the given stored nodes, of which there must be at least one, in one read, and returns the content of the last.
-/// `misses` is the run's count of earlier misses, from [`miss`].
-pub(super) fn read(nodes: &[&Child], misses: usize) -> Arc<Loaded> {
-    let stored = |child: &&Child| child.node().and_then(|node| Some((node.clone(), node.pin()?)));
-    let wanted: Vec<_> = nodes.iter().filter_map(|child| Some((child, stored(child)?))).collect();
-    let pins = wanted.iter().map(|(_, (_, pin))| pin);
-    let pager = &pins.clone().next().expect("a missing node is a stored one").owner.pager;
-    if misses == 0 && pager.cache.is_overdrawn() {
+/// Loads stored nodes in one read, and returns the content of the last `needed` one. There must be at least one. The
+/// nodes `ahead` come along, unless one of them is damaged. An inline run is interrupted instead.
+pub(super) fn read(needed: &[Child], ahead: &[Child]) -> Arc<Loaded> {
+    let is_first = misses() == 0;
+    miss(|| Missed { needed: needed.to_vec(), ahead: ahead.to_vec() });
+    let pager = needed[0].pager();
+    if is_first && pager.cache.is_overdrawn() {
         pager.source.free_memory();
     }
+    let loaded = match try_read(&pager, ahead.iter().chain(needed)) {
+        Err(Interrupt::Damaged(_)) if !ahead.is_empty() => try_read(&pager, needed.iter()),
+        loaded => loaded,
+    };
+    loaded.unwrap_or_else(|reason| interrupt(reason))
+}
+
+fn try_read<'a>(pager: &Pager, nodes: impl Iterator<Item = &'a Child>) -> Result<Arc<Loaded>, Interrupt> {
+    let stored = |child: &Child| child.node().and_then(|node| Some((node.clone(), node.pin()?)));
+    let wanted: Vec<_> = nodes.filter_map(|child| Some((child, stored(child)?))).collect();
+    let pins = wanted.iter().map(|(_, (_, pin))| pin);
     let read = || {
         let contents = pager.read(pins.clone().map(|pin| (&*pin.owner, &*pin.location)))?;
         let mut last = Err(Interrupt::Unavailable);
@@ -319,10 +320,9 @@ pub(super) fn read(nodes: &[&Child], misses: usize) -> Arc<Loaded> {
         }
         last
     };
-    read().unwrap_or_else(|reason| {
+    read().inspect_err(|reason| {
         if let Interrupt::Damaged(_) = reason {
             pins.for_each(|pin| pager.suspect(&pin.owner.key));
         }
-        interrupt(reason)
     })
 }

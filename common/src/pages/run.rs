@@ -6,6 +6,7 @@
 use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
+use super::Missed;
 use crate::memory::{Headroom, OUT_OF_MEMORY};
 use crate::value::Damaged;
 
@@ -32,7 +33,7 @@ pub enum Interrupt {
 
 #[derive(Clone, Copy)]
 enum Mode {
-    Inline { work_left: usize },
+    Inline { work_left: usize, takes_hints: bool },
     Blocking { misses: usize },
 }
 
@@ -46,7 +47,18 @@ thread_local! {
 /// Runs `work` on a thread that must not block, such as one of the async runtime's. If `work` misses a page or takes
 /// long, its stack is unwound and [`Interrupt::WouldBlock`] is returned.
 pub fn inline<T>(work: impl FnOnce() -> T) -> Result<T, Interrupt> {
-    run(Mode::Inline { work_left: INLINE_WORK_MAX }, work)
+    inline_naming_misses(false, work).map_err(|(reason, _)| reason)
+}
+
+/// Runs `work` like [`inline`]. If it stops at nodes that are not in memory, the error has them, unless they are large.
+///
+/// A run that `takes_hints` stops at a prefetch already, and so names all nodes that the prefetch would read at once. That
+/// walks each tree twice, which pays only after a miss.
+pub fn inline_naming_misses<T>(
+    takes_hints: bool,
+    work: impl FnOnce() -> T,
+) -> Result<T, (Interrupt, Option<Missed>)> {
+    run(Mode::Inline { work_left: INLINE_WORK_MAX, takes_hints }, work)
 }
 
 /// Runs `work` on a thread that may wait for pages to be read. If a page is unavailable or damaged, the stack of `work`
@@ -73,7 +85,7 @@ fn run_bound<T>(bound: Option<(Headroom, usize)>, work: impl FnOnce() -> T) -> R
 
     let _outer = Outer(BOUND.replace(bound));
     UNCHECKED_WORK.set(0);
-    run(Mode::Blocking { misses: 0 }, work)
+    run(Mode::Blocking { misses: 0 }, work).map_err(|(reason, _)| reason)
 }
 
 /// Runs `work` within a run, and returns an error if it meets damage, so that the enclosing run can go on. Other
@@ -85,11 +97,14 @@ pub fn catch_damage<T>(work: impl FnOnce() -> T) -> Result<T, Damaged> {
     })
 }
 
-fn run<T>(mode: Mode, work: impl FnOnce() -> T) -> Result<T, Interrupt> {
+fn run<T>(mode: Mode, work: impl FnOnce() -> T) -> Result<T, (Interrupt, Option<Missed>)> {
     let outer = MODE.replace(mode);
     let result = catch_unwind(AssertUnwindSafe(work));
     MODE.set(outer);
-    result.map_err(|payload| *payload.downcast().unwrap_or_else(|panic| resume_unwind(panic)))
+    result.map_err(|payload| match payload.downcast::<Missed>() {
+        Ok(missed) => (Interrupt::WouldBlock, Some(*missed).filter(Missed::is_small)),
+        Err(other) => (*other.downcast().unwrap_or_else(|panic| resume_unwind(panic)), None),
+    })
 }
 
 #[cold]
@@ -100,9 +115,9 @@ pub(super) fn interrupt(reason: Interrupt) -> ! {
 /// Charges an inline run for work that takes as long as visiting this many records, and interrupts the run if that
 /// exceeds its allowance. A run of [`blocking_within`] has its memory checked instead.
 pub fn spend(records: usize) {
-    if let Mode::Inline { work_left } = MODE.get() {
+    if let Mode::Inline { work_left, takes_hints } = MODE.get() {
         let work_left = work_left.checked_sub(records).unwrap_or_else(|| interrupt(Interrupt::WouldBlock));
-        MODE.set(Mode::Inline { work_left });
+        MODE.set(Mode::Inline { work_left, takes_hints });
     } else {
         UNCHECKED_WORK.set(UNCHECKED_WORK.get().saturating_add(records));
         if UNCHECKED_WORK.get() >= UNCHECKED_WORK_MAX {
@@ -122,24 +137,28 @@ fn check_memory() {
     }
 }
 
-pub(super) fn is_inline() -> bool {
-    matches!(MODE.get(), Mode::Inline { .. })
+/// Whether the current run follows prefetches.
+pub(super) fn takes_hints() -> bool {
+    !matches!(MODE.get(), Mode::Inline { takes_hints: false, .. })
 }
 
 /// Interrupts the current run if it is inline, so that it is repeated on a thread that may block. Does nothing in a
 /// blocking run.
 pub(crate) fn leave_inline() {
-    if is_inline() {
+    if let Mode::Inline { .. } = MODE.get() {
         interrupt(Interrupt::WouldBlock);
     }
 }
 
-/// Counts a node that is not in memory, and returns how many the run has missed before. An inline run is interrupted
-/// instead.
-pub(super) fn miss() -> usize {
-    let Mode::Blocking { misses } = MODE.get() else { interrupt(Interrupt::WouldBlock) };
+/// Returns the number of reads that the current run has waited for.
+pub(super) fn misses() -> usize {
+    if let Mode::Blocking { misses } = MODE.get() { misses } else { 0 }
+}
+
+/// Counts a read of nodes that are not in memory. An inline run is interrupted instead, and its caller gets `missed`.
+pub(super) fn miss(missed: impl FnOnce() -> Missed) {
+    let Mode::Blocking { misses } = MODE.get() else { resume_unwind(Box::new(missed())) };
     MODE.set(Mode::Blocking { misses: misses + 1 });
-    misses
 }
 
 /// Unwraps the result of decoding a record, or interrupts the run as damaged. Records from pages are checked only when

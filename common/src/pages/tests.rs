@@ -315,6 +315,79 @@ fn a_prefetch_reads_a_level_at_a_time_and_spares_every_later_read() {
 }
 
 #[test]
+fn a_walk_reads_each_index_s_segments_at_once_in_either_direction() {
+    for is_reversed in [false, true] {
+        let store = Store::new(usize::MAX);
+        let (_, root) = store.write(&numbers(1_000)).root(&store.key).unwrap();
+        let cold = Open::from_root(&store.pager, &store.key, DataType::List, &root).unwrap();
+        let all = list(&cold).iter();
+        assert_eq!(if is_reversed { all.rev().count() } else { all.count() }, 1_000);
+        let (reads, pages) = (store.disk.reads.load(Ordering::Relaxed), store.disk.pages.0.lock().len());
+        assert!(reads <= pages / sizes().index_children_max + 4, "{reads} reads of {pages} pages");
+    }
+}
+
+fn cold_set(store: &Store, count: usize) -> SortedSet {
+    let (_, root) = store.write(&scored(count)).root(&store.key).unwrap();
+    sorted_set(&Open::from_root(&store.pager, &store.key, DataType::SortedSet, &root).unwrap())
+}
+
+#[test]
+fn the_nodes_that_an_inline_run_has_missed_serve_a_later_version() {
+    let store = Store::new(usize::MAX);
+    let (set, wanted) = (cold_set(&store, 5_000), Vec::from_iter(names(20)));
+    let mut later = set.clone();
+    later.insert("new".into(), Score::default());
+    let look_up = |set: &SortedSet| {
+        set.prefetch(&wanted);
+        wanted.iter().all(|name| set.score(name).is_some())
+    };
+    let mut reads = 0;
+    while let Err((reason, missed)) = inline_naming_misses(true, || look_up(&set)) {
+        let missed = missed.unwrap();
+        assert!(reason == Interrupt::WouldBlock && missed.rest(|_| true).is_none());
+        missed.read().unwrap();
+        assert!(missed.rest(|_| false).is_none());
+        reads += 1;
+    }
+    assert!((1..=2).contains(&reads), "{reads}");
+    assert_eq!(inline(|| look_up(&later)), Ok(true));
+}
+
+#[test]
+fn an_inline_run_does_not_name_the_miss_of_a_huge_element() {
+    let store = Store::new(usize::MAX);
+    let huge = edited(&numbers(0), |list| (0..2).for_each(|nth| list.insert(nth, vec![0; 3 << 20].into())));
+    let (_, root) = store.write(&huge).root(&store.key).unwrap();
+    let cold = Open::from_root(&store.pager, &store.key, DataType::List, &root).unwrap();
+    assert!(matches!(inline_naming_misses(true, || list(&cold).get(0)), Err((Interrupt::WouldBlock, None))));
+}
+
+#[test]
+fn indexes_stay_in_memory_while_segments_come_and_go() {
+    let store = Store::new(500_000);
+    let (set, reads) = (cold_set(&store, 5_000), || store.disk.reads.load(Ordering::Relaxed));
+    names(500).for_each(|name| _ = set.score(&name));
+    let before = reads();
+    for name in names(2_000) {
+        let missed = inline_naming_misses(false, || set.score(&name)).err().and_then(|(_, missed)| missed);
+        assert!(missed.is_none_or(|missed| missed.needed[0].is_segment() && missed.read().is_ok()));
+    }
+    assert!(reads() > before + 100, "the segments do not fit");
+}
+
+#[test]
+fn a_lost_page_fails_no_run_that_only_reads_it_ahead() {
+    let store = Store::new(usize::MAX);
+    let (_, root) = store.write(&numbers(100)).root(&store.key).unwrap();
+    *store.disk.pages.0.lock().values_mut().nth(1).unwrap() = Bytes::new();
+    let cold = Open::from_root(&store.pager, &store.key, DataType::List, &root).unwrap();
+    assert!(blocking(|| list(&cold).get(0)).unwrap().is_some());
+    assert_eq!(store.pager.take_suspects().len(), 1);
+    assert!(blocking(|| list(&cold).iter().count()).is_err());
+}
+
+#[test]
 fn a_prefetch_stops_before_it_evicts_its_own_pages() {
     let store = Store::new(40_000);
     sorted_set(&store.write(&scored(5_000))).prefetch(&Vec::from_iter(names(5_000)));
@@ -343,7 +416,7 @@ fn a_replay_of_scattered_edits_loads_their_pages_together() {
 fn removing_a_range_reads_only_its_ends_and_frees_its_pages() {
     let store = Store::new(usize::MAX);
     let rest = edited(&store.write(&numbers(5_000)), |list| list.remove_range(50..4_950));
-    assert_eq!(store.disk.reads.load(Ordering::Relaxed), 6);
+    assert_eq!(store.disk.reads.load(Ordering::Relaxed), 5, "the two highest indexes come together");
     let rest = store.write(&rest);
     store.sweep();
     assert!(store.bytes() < 2 * rest.stored_len());

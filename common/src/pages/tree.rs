@@ -5,21 +5,24 @@
 
 use std::fmt;
 use std::ops::Range;
+use std::slice;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::block::{Item, Pair, Records, offset, records_len};
-use super::node::{Child, Children, Link, open, totals};
+use super::node::{Child, Children, Link, open, read, totals};
 use super::splice::{fitting, group, overflows_root, shape_root, splice};
-use super::{sizes, spend};
+use super::{read_ahead, sizes, spend};
 use crate::encoding::{put_record, record_len};
 
 /// The cost of a search or an edit, in records visited.
 const DESCENT_WORK: usize = 4;
 /// Copying this many bytes costs as much as visiting a record.
 const BYTES_PER_WORK: usize = 256;
+/// A walk reads at most this many records ahead for each that it has visited, because its caller may stop at any time.
+const AHEAD_PER_VISITED: usize = 16;
 
 #[derive(Clone, Default)]
 pub(crate) struct Tree {
@@ -129,9 +132,21 @@ impl Tree {
 
     /// Calls `found` with the block of an existing rank, and the block's first rank.
     fn block_at<T>(&self, rank: usize, found: impl FnOnce(&Bytes, usize) -> T) -> T {
+        self.walk_to(rank, rank..rank, found)
+    }
+
+    /// Like [`Self::block_at`], for a walk that is going to visit the ranks `ahead`. If the block's segment is missing,
+    /// theirs are read with it.
+    fn walk_to<T>(&self, rank: usize, ahead: Range<usize>, found: impl FnOnce(&Bytes, usize) -> T) -> T {
         spend(DESCENT_WORK);
         let pick = |children: &[Child], first| {
             let (nth, skipped) = locate(children, rank - first);
+            if !ahead.is_empty() && children[nth].is_segment() && children[nth].is_missing() {
+                let along = read_ahead::along(children, nth, first, &ahead);
+                if !along.is_empty() {
+                    read(slice::from_ref(&children[nth]), &along);
+                }
+            }
             (nth, first + skipped)
         };
         descend(self.root(), 0, pick, found)
@@ -204,7 +219,8 @@ impl Tree {
     ) -> Option<(usize, Item)> {
         let (mut rank, end, mut found) = (ranks.start, ranks.end.min(self.len), None);
         while rank < end && found.is_none() {
-            found = self.block_at(rank, |block, first| {
+            let ahead = rank..end.min(rank + AHEAD_PER_VISITED * (rank - ranks.start));
+            found = self.walk_to(rank, ahead, |block, first| {
                 spend_on_walk(block);
                 for record in Records(block).skip(rank - first).take(end - rank) {
                     if is_wanted(record.0, record.1) {
@@ -239,7 +255,14 @@ impl Tree {
     /// Iterates over the records with these ranks, in key order. Ranks past the end are ignored.
     pub(crate) fn range(&self, ranks: Range<usize>) -> Iter<'_> {
         let ranks = ranks.start..ranks.end.min(self.len);
-        Iter { tree: self, ranks, block: Bytes::new(), first: 0, offsets: SmallVec::new() }
+        Iter {
+            tree: self,
+            whole_len: ranks.len(),
+            ranks,
+            block: Bytes::new(),
+            first: 0,
+            offsets: SmallVec::new(),
+        }
     }
 
     /// Adds or replaces a record, and returns the old one.
@@ -326,7 +349,9 @@ impl fmt::Debug for Tree {
 
 pub(crate) struct Iter<'a> {
     tree: &'a Tree,
+    /// The ranks that are left. There were `whole_len` at the start.
     ranks: Range<usize>,
+    whole_len: usize,
     /// The block that the iterator used last. `first` is the rank of its first record, and `offsets` says where its
     /// records start.
     block: Bytes,
@@ -337,7 +362,9 @@ pub(crate) struct Iter<'a> {
 impl Iter<'_> {
     fn at(&mut self, rank: usize) -> Option<Item> {
         if !(self.first..self.first + self.offsets.len()).contains(&rank) {
-            (self.block, self.first) = self.tree.block_at(rank, |block, first| (block.clone(), first));
+            let reach = AHEAD_PER_VISITED * (self.whole_len - self.ranks.len() - 1);
+            let ahead = self.ranks.start.max(rank.saturating_sub(reach))..self.ranks.end.min(rank + reach);
+            (self.block, self.first) = self.tree.walk_to(rank, ahead, |block, first| (block.clone(), first));
             spend(self.block.len() / BYTES_PER_WORK);
             self.offsets.clear();
             let mut rest = Records(&self.block);

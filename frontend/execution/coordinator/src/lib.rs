@@ -26,6 +26,7 @@ pub mod memory;
 pub mod memory_line;
 pub mod one_process;
 pub mod overview;
+pub mod page_reads;
 mod pages;
 pub mod pools;
 pub(crate) mod progress;

@@ -9,6 +9,7 @@ use tercet_common::memory::PoolSizes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::memory_line::MemoryLine;
+use crate::page_reads::PageReads;
 use crate::rounds::Rounds;
 use crate::stall::unless_stalled;
 use crate::{Busy, OpError};
@@ -25,6 +26,7 @@ pub struct Pools {
     pub readers: Pool,
     pub slow_calls: Pool,
     pub checked_keys: Rounds,
+    pub page_reads: PageReads,
     pub(crate) large_writes: MemoryLine,
     pub(crate) loads: MemoryLine,
 }
@@ -36,6 +38,7 @@ impl Pools {
             readers: Pool::new(sizes.readers, Busy::Threads),
             slow_calls: Pool::new(sizes.slow_calls, Busy::Threads),
             checked_keys: Rounds::new(CHECKED_KEYS_MAX),
+            page_reads: PageReads::default(),
             large_writes: MemoryLine::default(),
             loads: MemoryLine::default(),
         }

@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! lock ─▶ run inline ─▶ serve blocked clients ─▶ commit: executed ┄┄▶ durable: answered
-//!   ▲         │ a key is not in memory: fetch it, run again
+//!   ▲         │ a key or a page is not in memory: free the keys, fetch it, run again
 //!   └─────────┤ it takes long: run again on a thread, which may wait for keys
 //! ```
 
@@ -17,7 +17,7 @@ use futures_util::future::{BoxFuture, OptionFuture};
 use smallvec::SmallVec;
 use tercet_commands::{Access, Call, CommandError, Part, Reply};
 use tercet_common::memory::{OUT_OF_MEMORY, TRANSACTION_KEY_BYTES};
-use tercet_common::pages::Interrupt;
+use tercet_common::pages::{Interrupt, Missed, NodeId};
 use tercet_common::{Databases, Key};
 use tercet_coordinator::transaction::{Commit, Intent, OpenWrites};
 use tercet_coordinator::{Busy, CommitError, Coordinator, Need, OpError, Transaction};
@@ -37,6 +37,10 @@ const RESTARTS_MAX: usize = 64;
 /// The number of inline runs of a program that may miss keys before the program moves to a thread, where it
 /// can wait for them.
 const MISSES_MAX: usize = 4;
+
+/// The most times that a program frees its keys to read pages. After that it keeps them and reads on a thread, so that it
+/// ends however quickly others change them. That suffices to descend both trees of a large sorted set.
+const PAGE_READS_MAX: usize = 8;
 
 /// The most keys with which a program is tried inline, in its client's task. One with more keys starts on a
 /// thread.
@@ -208,6 +212,8 @@ struct Execution<T> {
     /// The seed for the program's random numbers, so that each run draws the same ones.
     seed: u64,
     misses: usize,
+    /// One node of each read of pages for which the program has freed its keys. `None` until it has missed a page.
+    page_reads: Option<Vec<NodeId>>,
     restarts: usize,
     /// Whether the keys that the last run missed are needed only by blocked clients, and not by the program
     /// itself.
@@ -226,6 +232,7 @@ struct Execution<T> {
 enum RunResult<T> {
     Executed(Executed<T>),
     Missed(Box<Draft>),
+    MissedPages(Box<Draft>, Missed),
     NeedsThread(Box<Draft>),
     Outdated,
     /// The program flushes or swaps these databases, and must run again with them held exclusively.
@@ -264,6 +271,7 @@ pub(super) async fn execute_after<T: Send + 'static>(
         earlier,
         seed,
         misses: 0,
+        page_reads: None,
         restarts: 0,
         has_missed_for_others: false,
         serves_others: true,
@@ -310,6 +318,7 @@ impl<T: Send + 'static> Execution<T> {
         draft.slow_calls = thread.map(|_| self.coordinator.pools().slow_calls.clone());
         draft.runtime = thread.map(|thread| thread.runtime().clone());
         draft.headroom = thread.map(|_| self.coordinator.hub().memory().headroom.clone());
+        draft.takes_hints = self.page_reads.is_some();
         draft.scout = thread.and(self.scout_history).map(Scout::new);
         let scope = Scope::new(draft);
         let output = (self.program.run)(&scope);
@@ -318,7 +327,12 @@ impl<T: Send + 'static> Execution<T> {
         self.has_missed_for_others = draft.missing.is_empty();
         let output = match output {
             _ if !draft.missing.is_empty() => return Ok(RunResult::Missed(draft)),
-            _ if draft.interrupt == Some(Interrupt::WouldBlock) => return Ok(RunResult::NeedsThread(draft)),
+            _ if draft.interrupt == Some(Interrupt::WouldBlock) => {
+                return Ok(match draft.missed_pages.take().filter(|missed| self.may_free_keys_for(missed)) {
+                    Some(missed) => RunResult::MissedPages(draft, missed),
+                    None => RunResult::NeedsThread(draft),
+                });
+            }
             _ if draft.interrupt.is_some() => {
                 draft.deferred.run();
                 return Err(match (draft.interrupt, draft.refusal.take()) {
@@ -371,6 +385,7 @@ impl<T: Send + 'static> Execution<T> {
                     return self.on_thread(Start::Locked(Box::new(draft.into_transaction()))).await;
                 }
                 RunResult::Missed(draft) => self.supply(draft).await?,
+                RunResult::MissedPages(draft, missed) => self.supply_pages(draft, missed).await?,
                 RunResult::NeedsDatabases(databases) => {
                     return self.on_thread(Start::Excluding(databases)).await;
                 }
@@ -378,6 +393,35 @@ impl<T: Send + 'static> Execution<T> {
             };
             ran = self.run(transaction, None)?;
         }
+    }
+
+    /// Whether it is worth freeing the keys to read these pages. It is not if they were read before, since they are
+    /// damaged then, or do not stay in memory.
+    fn may_free_keys_for(&self, missed: &Missed) -> bool {
+        let earlier = self.page_reads.as_deref().unwrap_or_default();
+        earlier.len() < PAGE_READS_MAX && !missed.needed().any(|id| earlier.contains(&id))
+    }
+
+    /// Returns a transaction for the program's next run, after the inline run on `draft` has missed pages. They are read
+    /// with no lock held, so the commands behind this one run meanwhile, and have their own pages read at the same time.
+    async fn supply_pages(&mut self, mut draft: Box<Draft>, missed: Missed) -> Result<Transaction, Failure> {
+        let Some(page_reads) = &mut self.page_reads else {
+            // The next run takes hints, and so may name more pages for the same round trip.
+            self.page_reads = Some(Vec::new());
+            return Ok(draft.into_transaction());
+        };
+        page_reads.extend(missed.needed().next());
+        let deferred = std::mem::take(&mut draft.deferred);
+        drop(draft.into_transaction());
+        let pools = self.coordinator.pools();
+        let error = match pools.page_reads.read(&missed, &pools.readers).await {
+            // Only a run that holds the keys can tell whether the damage is in their present values.
+            Ok(()) | Err(OpError::Damaged) => return self.lock().await,
+            Err(OpError::ReadUnavailable) => OpError::NotTaken,
+            Err(error) => error,
+        };
+        deferred.run();
+        Err(failure(error, self.program.keys.only_reads))
     }
 
     /// Returns a transaction for the program's next run, after the run on `draft` has missed keys. The keys

@@ -18,7 +18,7 @@ use tercet_commands::{
     View,
 };
 use tercet_common::memory::Headroom;
-use tercet_common::pages::{self, Interrupt};
+use tercet_common::pages::{self, Interrupt, Missed};
 use tercet_common::{DataType, Databases, Key, Row, UnixMillis, Value};
 use tercet_coordinator::pools::Pool;
 use tercet_coordinator::waiters::Claim;
@@ -66,6 +66,10 @@ pub struct Draft {
     /// The reason why a call was interrupted, if it lacked a page or time. The draft must not be committed
     /// then.
     pub(super) interrupt: Option<Interrupt>,
+    /// The pages for which a call of an inline run was interrupted.
+    pub(super) missed_pages: Option<Missed>,
+    /// Whether an inline run follows the calls' prefetches, so that it misses all their pages at once.
+    pub(super) takes_hints: bool,
     /// The databases that the next run must hold exclusively. Unless this is empty, the program has to run
     /// again.
     pub(super) wanted_databases: Vec<Databases>,
@@ -142,6 +146,8 @@ impl Draft {
             missing: Vec::new(),
             refusal: None,
             interrupt: None,
+            missed_pages: None,
+            takes_hints: false,
             wanted_databases: Vec::new(),
             runtime: None,
             slow_calls: None,
@@ -379,7 +385,12 @@ impl Draft {
         let result = match (self.interrupt, self.headroom.clone()) {
             (Some(earlier), _) => Err(earlier),
             (None, Some(headroom)) => pages::blocking_within(&headroom, || work(self)),
-            (None, None) => pages::inline(|| work(self)),
+            (None, None) => {
+                pages::inline_naming_misses(self.takes_hints, || work(self)).map_err(|(reason, missed)| {
+                    self.missed_pages = missed;
+                    reason
+                })
+            }
         };
         result.unwrap_or_else(|reason| {
             match reason {
@@ -451,6 +462,11 @@ impl Draft {
     /// Tells the scout about the strings in a reply, from which the program may build the names of keys.
     pub fn show_reply_to_scout(&mut self, reply: &Reply) {
         self.scout.iter_mut().for_each(|scout| scout.names.see_reply(reply));
+    }
+
+    /// Whether a call has stopped at a page that is not in memory. The program may yet finish inline, once that is read.
+    pub fn has_missed_pages(&self) -> bool {
+        self.missed_pages.is_some()
     }
 
     /// Whether this is a dry run, which goes on only to find the keys that the program needs, and is then

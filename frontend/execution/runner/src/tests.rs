@@ -1,5 +1,7 @@
 //! Tests of the runner's routes, over engines in memory.
 
+mod pages;
+
 use std::assert_matches;
 use std::sync::Arc;
 

@@ -2,7 +2,8 @@
 //! by itself.
 //!
 //! A transaction waits only for the keys of its first command, which would have had to wait for them anyway.
-//! The following commands join it for as long as their keys are free and in memory.
+//! The following commands join it for as long as their keys are free and in memory. If the first command misses a page,
+//! the following ones are *rehearsed* on a draft that is thrown away, so that their pages are read with its own.
 
 use std::collections::VecDeque;
 use std::future::ready;
@@ -10,7 +11,9 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
+use futures_util::future::try_join_all;
 use tercet_commands::{Call, CommandError, Reply};
+use tercet_common::pages::Missed;
 use tercet_coordinator::receipts::{CommandId, Finished};
 use tercet_coordinator::transaction::{Commit, Intent, OpenWrites};
 use tercet_coordinator::{Coordinator, OpError, Transaction};
@@ -29,6 +32,10 @@ use crate::{Failure, Pending};
 /// The factor by which a pipeline's next shared transaction may have more commands than the last one has
 /// executed. So after a transaction that ended early, the work on keys that go unused stays in proportion.
 const GROWTH: usize = 8;
+/// The most commands of one rehearsal. Each may take a thread and a few pages.
+const REHEARSED_MAX: usize = 16;
+/// The rehearsals that a group may have for every [`REHEARSED_MAX`] of its commands. Each reads one level of the trees.
+const REHEARSALS: usize = 4;
 
 struct Command {
     call: Call,
@@ -64,6 +71,8 @@ pub(crate) struct Squash {
     /// The most commands that the next transaction may take.
     len_max: usize,
     has_fetched: bool,
+    /// The number of rehearsals that the group may still have. That bounds the waste if pages do not stay in memory.
+    rehearsals_left: usize,
     /// A token by which the connection knows that it has unanswered commands. Clones of it are held until the
     /// last command is answered.
     unanswered: Arc<()>,
@@ -81,7 +90,19 @@ impl Squash {
         let Group { coordinator, limits, calls, replies, .. } = group;
         let command = |(call, id)| Command { call, id, fetch: None, runs_alone: false };
         let (len_max, commands) = (calls.len(), calls.into_iter().map(command).collect());
-        Self { coordinator, limits, commands, replies, len_max, has_fetched: false, unanswered, cost, writes }
+        let (has_fetched, rehearsals_left) = (false, REHEARSALS * len_max.div_ceil(REHEARSED_MAX));
+        Self {
+            coordinator,
+            limits,
+            commands,
+            replies,
+            len_max,
+            has_fetched,
+            rehearsals_left,
+            unanswered,
+            cost,
+            writes,
+        }
     }
 
     /// Executes all commands of the group in order, and queues their replies. It first waits for `before`,
@@ -184,7 +205,7 @@ impl Squash {
     }
 
     /// Locks the keys of the first `len` queued commands, and executes as many of them as possible in one
-    /// transaction. If none can be executed, it marks some to run alone, or fails the first.
+    /// transaction. If none can be executed, it reads their pages, marks some to run alone, or fails the first.
     async fn execute_together(&mut self, len: usize) {
         let mut keys = Keys::of(self.commands.range(..len).map(|command| &command.call));
         let writer =
@@ -196,7 +217,13 @@ impl Squash {
         let need = keys.need(&self.coordinator);
         let locked = self.coordinator.lock(keys.names, need, intent);
         match self.fetching_from(1, locked).await {
-            Ok(transaction) => self.transact(transaction, keys.is_blind, writer, len),
+            Ok(transaction) => {
+                let mut missed = Vec::new();
+                self.transact(transaction, keys.is_blind, writer, len, &mut missed);
+                if !missed.is_empty() {
+                    self.read_pages(missed).await;
+                }
+            }
             // Alone, it may do without the old version.
             Err(OpError::Damaged | OpError::Abstained) => self.separate(1),
             Err(error) => self.refuse_first(atomic::failure(error, first_only_reads)),
@@ -205,8 +232,15 @@ impl Squash {
 
     /// Runs up to `len` commands in a transaction that holds its locks, commits it, and queues their replies.
     /// Commands that cannot share it are marked to run alone. `writer` is the id of one of the commands that
-    /// need a receipt.
-    fn transact(&mut self, transaction: Transaction, is_blind: bool, writer: Option<CommandId>, len: usize) {
+    /// need a receipt. If the first command misses a page, nothing is committed, and `missed` may get pages to read.
+    fn transact(
+        &mut self,
+        transaction: Transaction,
+        is_blind: bool,
+        writer: Option<CommandId>,
+        len: usize,
+        missed: &mut Vec<Missed>,
+    ) {
         let (began_at, limits) = (Instant::now(), crate::limits(&self.coordinator));
         let mut draft = Draft::new(transaction, is_blind, false, rand::random(), limits);
         draft.edits_in_place = true;
@@ -214,6 +248,10 @@ impl Squash {
             return self.separate(1);
         }
         let Some(ran) = self.run(&mut draft, len, began_at + SLICE) else { return };
+        if ran.is_empty() && draft.missed_pages.is_some() && self.rehearsals_left > 0 {
+            *missed = self.rehearse(draft, began_at + SLICE);
+            return;
+        }
         self.len_max = GROWTH * ran.len().max(1);
         if ran.is_empty() {
             return self.separate(1);
@@ -234,6 +272,35 @@ impl Squash {
                 })
             })
         }));
+    }
+
+    /// Runs the next commands on a draft that is thrown away, until the time `until`. Returns the pages that they miss.
+    fn rehearse(&mut self, mut draft: Box<Draft>, until: Instant) -> Vec<Missed> {
+        self.rehearsals_left -= 1;
+        (draft.takes_hints, draft.edits_in_place, draft.missed_pages) = (true, false, None);
+        draft.hold_back_accesses();
+        let mut missed = Vec::new();
+        for Command { call, .. } in self.commands.iter_mut().take(REHEARSED_MAX) {
+            let places = draft.places_of(call);
+            if places.contains(&None) || Instant::now() > until {
+                break;
+            }
+            let _reply = draft.run_at(call, &places);
+            draft.interrupt = None;
+            missed.extend(draft.missed_pages.take());
+        }
+        missed
+    }
+
+    /// Reads the pages that a rehearsal has missed. After an error the first command runs alone, and so finds out whether
+    /// the error concerns it.
+    async fn read_pages(&mut self, missed: Vec<Missed>) {
+        let pools = self.coordinator.pools();
+        let reads = Vec::from_iter(missed.iter().map(|missed| pools.page_reads.read(missed, &pools.readers)));
+        match try_join_all(reads).await {
+            Ok(_) => self.commands[0].runs_alone = false,
+            Err(_) => self.rehearsals_left = 0,
+        }
     }
 
     /// Marks the next `count` commands to run each in a transaction of its own.

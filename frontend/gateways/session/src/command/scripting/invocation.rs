@@ -105,7 +105,7 @@ impl Invocation {
             ACTIVITY.count_script_run(scope.is_inline());
             let result = self.run(&code, scope, &mut kept);
             match result {
-                Err(Halt::NeedsThread) => code.pace().needed_thread(),
+                Err(Halt::NeedsThread) if !scope.draft().has_missed_pages() => code.pace().needed_thread(),
                 Ok(_) if scope.is_inline() => code.pace().finished_inline(),
                 _ => {}
             }
