@@ -21,6 +21,7 @@ pub mod mutants;
 pub mod pages;
 pub mod prefixes;
 pub mod release;
+pub mod round_trip;
 pub mod row;
 mod row_id;
 pub mod strptime;

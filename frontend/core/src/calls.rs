@@ -157,6 +157,12 @@ impl Call {
         (self.worker, self.target)
     }
 
+    /// Returns the time for which the call has been under way, if it is a read. A read waits for no commit.
+    pub(super) fn read_time(&self, now: Duration) -> Option<Duration> {
+        let is_read = matches!(self.kind, CallKind::Get | CallKind::GetForWrite | CallKind::Promises);
+        is_read.then(|| now.saturating_sub(self.sent))
+    }
+
     /// Returns the key and ballot that the call writes, if it is a put.
     fn put(&self) -> Option<&(Key, Ballot)> {
         self.row.as_ref().filter(|_| self.kind == CallKind::Put)

@@ -13,7 +13,7 @@
 //! |---|---|
 //! | `Clock`, `ExpiryClock` | Which timer is due? Has this version expired? |
 //! | `Sequence` | Which ballot or body id comes next? |
-//! | `Workers` | Is a worker available, slow or failed? `Reach` answers that for a partition's quorum. |
+//! | `Workers` | Is a worker available, distant, slow or failed? `Reach` answers that for a partition's quorum. |
 //! | `Calls` | Which requests are unanswered, and what has a replica missed if one fails? |
 //! | `Partition`, with `Ownership` and `Flusher` | May a put begin, and under which promise? |
 //! | `InDoubtWrites` | Which keys may have a version that can still become chosen? |

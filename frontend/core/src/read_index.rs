@@ -12,6 +12,7 @@ mod reports;
 use std::time::Duration;
 
 use tercet_common::message::Promises;
+use tercet_common::round_trip::ROUNDS_MAX;
 use tercet_common::{PartitionId, Promise};
 
 pub(super) use self::reports::Reports;
@@ -37,6 +38,8 @@ pub(super) struct ReadIndex {
     rounds: Arena<Round>,
     /// The number of the last round, which rotates the workers asked.
     turn: usize,
+    /// The time from which the next round may overlap the last one, or `None` if the workers are too near for that.
+    overlap_at: Option<Duration>,
 }
 
 /// Cached reads and flushes of empty partitions whose partitions have not been proven.
@@ -124,10 +127,11 @@ impl ReadIndex {
         self.turn.wrapping_add(1)
     }
 
-    /// Whether a round is under way that is not late and still lacks most of its answers.
-    pub(super) fn is_proving(&self) -> bool {
-        let is_young = |round: &Round| round.lateness == Lateness::OnTime && round.ended * 2 < round.asked;
-        self.rounds.len() > 0 && self.rounds.values().any(is_young)
+    /// Whether the next round has to wait for those that are not late and still lack most of their answers.
+    pub(super) fn is_proving(&self, now: Duration) -> bool {
+        let is_young = |round: &&Round| round.lateness == Lateness::OnTime && round.ended * 2 < round.asked;
+        let young_max = if self.overlap_at.is_some_and(|at| now >= at) { ROUNDS_MAX } else { 1 };
+        self.rounds.len() >= young_max && self.rounds.values().filter(is_young).count() >= young_max
     }
 
     /// Begins a round for all that waits, unless one [is proving](Self::is_proving). Returns the workers to ask, of
@@ -137,11 +141,13 @@ impl ReadIndex {
         turn: usize,
         partitions: &Partitions,
         workers: &Workers,
+        now: Duration,
     ) -> Option<(Id, Replicas)> {
-        if self.waiting.is_empty() || self.is_proving() {
+        if self.waiting.is_empty() || self.is_proving(now) {
             return None;
         }
         self.turn = turn;
+        self.overlap_at = workers.gap().map(|gap| now + gap);
         let (unproven, mut available) = (std::mem::take(&mut self.waiting), workers.available());
         let first = turn % available.len().max(1);
         available.rotate_left(first);
@@ -249,10 +255,10 @@ mod tests {
         let (parts, mut index, mut out) = (Parts::owned(), ReadIndex::default(), Outbox::default());
         let read = || CachedRead::new(read_request(), parts.stamp(), Arc::new(row(1)), (0..3).collect());
         index.add_read(read());
-        let (id, asked) = index.begin(0, &parts.partitions, &parts.workers).unwrap();
+        let (id, asked) = index.begin(0, &parts.partitions, &parts.workers, ms(0)).unwrap();
         assert_eq!(asked.as_slice(), [1, 2]);
         index.add_read(read());
-        assert!(index.begin(1, &parts.partitions, &parts.workers).is_none(), "one round at a time");
+        assert!(index.begin(1, &parts.partitions, &parts.workers, ms(9)).is_none(), "one round at a time");
         asked
             .into_iter()
             .for_each(|worker| index.call_ended(Some(id), worker, Some((report(promise()), ms(0)))));
@@ -261,6 +267,30 @@ mod tests {
         let left = index.judge(id, &parts.partitions, &parts.workers, clock, &mut opened, &mut out).unwrap();
         assert_eq!(index.reads(), 1, "the later read waits for a round of its own");
         (out.completions.len(), left.reads.len())
+    }
+
+    #[test]
+    fn rounds_to_distant_workers_overlap_and_each_proves_only_the_reads_before_it() {
+        let (mut parts, mut index, mut out) = (Parts::owned(), ReadIndex::default(), Outbox::default());
+        (1..3).for_each(|worker| parts.workers.round_trip(worker).unwrap().record(ms(8)));
+        let mut begin = |now| {
+            index.add_read(CachedRead::new(
+                read_request(),
+                parts.stamp(),
+                Arc::new(row(1)),
+                (0..3).collect(),
+            ));
+            index.begin(0, &parts.partitions, &parts.workers, ms(now))
+        };
+        let begun = [0, 1, 2, 4, 6, 8].map(&mut begin);
+        assert_eq!(begun.each_ref().map(Option::is_some), [true, false, true, true, true, false]);
+        let (id, asked) = begun[0].clone().unwrap();
+        for worker in asked {
+            index.call_ended(Some(id), worker, Some((report(promise()), ms(0))));
+        }
+        let (clock, mut opened) = (ExpiryClock::default(), CollectionCache::new(0, pager(1)));
+        index.judge(id, &parts.partitions, &parts.workers, clock, &mut opened, &mut out).unwrap();
+        assert_eq!((out.completions.len(), index.reads(), index.is_proving(ms(8))), (1, 5, false));
     }
 
     #[test]

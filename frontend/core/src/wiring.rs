@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tercet_common::pages::Pager;
+use tercet_common::round_trip::RoundTrip;
 use tercet_common::{Incarnation, PartitionId, Refusal, ReplicaReply, ReplicaRequest, UnixMillis, WorkerId};
 
 use crate::arena::Id;
@@ -207,6 +208,9 @@ impl Core {
     /// Ends all calls to a worker whose link broke.
     pub fn link_lost(&mut self, worker: WorkerIx) {
         self.read_index.link_lost(worker);
+        if let Some(round_trip) = self.workers.round_trip(worker) {
+            *round_trip = RoundTrip::default();
+        }
         for id in self.calls.to(worker) {
             self.end_call(id, Answer::Lost, CallOutcome::Unreachable);
         }
@@ -271,6 +275,10 @@ impl Core {
         let Some(call) = self.calls.end(id) else { return };
         call.report(&answer, outcome, self.clock.now(), &mut self.out);
         let (worker, target) = call.route();
+        let took = call.read_time(self.clock.now()).filter(|_| outcome == CallOutcome::Ok);
+        if let Some((took, round_trip)) = took.zip(self.workers.round_trip(worker)) {
+            round_trip.record(took);
+        }
         match target {
             Target::Read(id, round) if self.reads.get(id).is_some_and(|read| read.round() == round) => {
                 self.on_read(id, |read, reach, queues, out| {

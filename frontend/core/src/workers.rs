@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tercet_common::WorkerId;
+use tercet_common::round_trip::RoundTrip;
 use tercet_ring::quorum::QuorumTracker;
 
 use crate::deadlines::Signs;
@@ -28,6 +29,8 @@ struct Worker {
     left_at: Option<Duration>,
     /// The worker's recent replies, keepalives and failures.
     signs: Signs,
+    /// The distance to the worker, as measured since its link last broke.
+    round_trip: RoundTrip,
 }
 
 impl Workers {
@@ -41,7 +44,8 @@ impl Workers {
 
     /// Adds a worker, initially unavailable.
     pub(super) fn add(&mut self, name: WorkerId) -> WorkerIx {
-        self.all.push(Worker { name, is_available: false, left_at: None, signs: Signs::default() });
+        let (signs, round_trip) = Default::default();
+        self.all.push(Worker { name, is_available: false, left_at: None, signs, round_trip });
         (self.all.len() - 1) as WorkerIx
     }
 
@@ -51,6 +55,18 @@ impl Workers {
 
     pub(super) fn signs(&mut self, worker: WorkerIx) -> Option<&mut Signs> {
         Some(&mut self.all.get_mut(usize::from(worker))?.signs)
+    }
+
+    pub(super) fn round_trip(&mut self, worker: WorkerIx) -> Option<&mut RoundTrip> {
+        Some(&mut self.all.get_mut(usize::from(worker))?.round_trip)
+    }
+
+    /// Returns the [gap](RoundTrip::gap) between rounds that need a majority of the workers: the median of their gaps.
+    pub(super) fn gap(&self) -> Option<Duration> {
+        let available = self.all.iter().filter(|worker| worker.is_available);
+        let mut gaps: smallvec::SmallVec<_, 8> = available.map(|worker| worker.round_trip.gap()).collect();
+        gaps.sort_unstable();
+        *gaps.get(gaps.len() / 2)?
     }
 
     /// Sets whether a worker may be asked, and returns whether it has come back.

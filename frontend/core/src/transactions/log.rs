@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tercet_common::mutants::{self, Mutant};
+use tercet_common::round_trip::ROUNDS_MAX;
 use tercet_common::{Content, Key};
 
 use super::Cores;
@@ -24,7 +25,7 @@ pub(super) type BatchNumber = u64;
 
 const IN_FLIGHT_MAX: usize = 8;
 
-/// While a batch is in flight, the next one gathers transactions for at least this long. A commit
+/// While a batch is in flight, the next one gathers transactions for this long, unless the workers are distant. A commit
 /// costs the workers much the same whatever its size.
 const BATCH_INTERVAL: Duration = Duration::from_millis(4);
 
@@ -65,6 +66,8 @@ pub(super) struct Log {
     closed: VecDeque<Batch>,
     /// When the latest batch was closed. While that is in flight, the next one gathers for [`BATCH_INTERVAL`].
     closed_at: Duration,
+    /// See [`crate::Core::round_gap`]. It takes the place of [`BATCH_INTERVAL`] while few batches are in flight.
+    gap: Option<Duration>,
     /// When the last batch became durable. From then on, the next batch waits for up to [`LINGER`].
     durable_at: Duration,
     /// The number of transactions at which the open batch stops waiting: most of those that were last answered.
@@ -212,14 +215,20 @@ impl Log {
         position
     }
 
+    pub(super) fn set_gap(&mut self, gap: Option<Duration>) {
+        self.gap = gap;
+    }
+
     /// The time at which the open batch is to be closed and sent, while `waiting` answers are held. `None` if there is
     /// no open batch, or too many are in flight.
     pub(super) fn batch_due_at(&self, waiting: usize, now: Duration) -> Option<Duration> {
         self.open.as_ref()?;
+        let gap = self.gap.unwrap_or(BATCH_INTERVAL);
         match self.closed.len() {
             0 if waiting >= self.expected => Some(now),
             0 => Some(self.durable_at + LINGER),
-            1..IN_FLIGHT_MAX => Some(self.closed_at + BATCH_INTERVAL),
+            1..ROUNDS_MAX => Some(self.closed_at + gap),
+            ROUNDS_MAX..IN_FLIGHT_MAX => Some(self.closed_at + gap.max(BATCH_INTERVAL)),
             _ => None,
         }
     }
@@ -356,6 +365,17 @@ mod tests {
         log.batch_written(1, Some(Written::default()), 4, millis(2));
         let due = [2, 3].map(|waiting| log.batch_due_at(waiting, millis(2)));
         assert_eq!(due, [Some(millis(2) + LINGER), Some(millis(2))]);
+    }
+
+    #[test]
+    fn a_few_batches_to_distant_workers_follow_each_other_closely() {
+        for (in_flight, due_at) in [(1, millis(1)), (ROUNDS_MAX - 1, millis(1)), (ROUNDS_MAX, BATCH_INTERVAL)]
+        {
+            let mut log = log_with(in_flight);
+            log.set_gap(Some(millis(1)));
+            log.append(b"a", &mut Tap::default(), &clock_at(0));
+            assert_eq!(log.batch_due_at(1, millis(0)), Some(due_at));
+        }
     }
 
     #[test]

@@ -107,10 +107,16 @@ impl Core {
         self.cache.take_deferred().into_iter().for_each(|request| self.read_cached(request));
     }
 
-    /// Whether a round of read-index checks is under way that is not late and still lacks most of its
-    /// answers. No new round begins meanwhile.
+    /// Whether the next round of read-index checks has to wait for those that are under way. That may end without an event,
+    /// once the [gap](Self::round_gap) since the last round has passed.
     pub fn is_proving(&self) -> bool {
-        self.read_index.is_proving()
+        self.read_index.is_proving(self.clock.now())
+    }
+
+    /// Returns how long after the beginning of a round of requests the next one may begin, or `None` if the workers are so
+    /// near that rounds do not overlap.
+    pub fn round_gap(&self) -> Option<Duration> {
+        self.workers.gap()
     }
 
     /// Looks up new reads and starts a round of read-index checks, unless it [is proving](Self::is_proving). Call it
@@ -123,7 +129,9 @@ impl Core {
     /// selects the workers to ask, so cores that are given the same number prefer the same workers.
     pub fn prove_in_round(&mut self, number: usize) -> bool {
         self.look_up();
-        let Some((id, workers)) = self.read_index.begin(number, &self.partitions, &self.workers) else {
+        let Some((id, workers)) =
+            self.read_index.begin(number, &self.partitions, &self.workers, self.clock.now())
+        else {
             return false;
         };
         self.ask_promises(&workers, Some(id));

@@ -26,6 +26,7 @@ use tercet_core::{
 use tercet_links::link::MoreRequests;
 use tercet_os::fail_stop::or_abort;
 use tokio::sync::Notify;
+use tokio::time::timeout_at;
 
 use self::load::Load;
 pub(crate) use self::locked::LockedCores;
@@ -249,22 +250,35 @@ impl Cores {
         self.timers.run(self.context.origin, |cell| _ = self.with_core(cell, Core::tick)).await;
     }
 
-    /// Begins a round of read-index checks on all waiting cores whenever the previous round has
-    /// ended. Runs for as long as it is polled.
+    /// Begins a round of read-index checks on all waiting cores whenever the previous round has ended, or has had its
+    /// [head start](Core::round_gap). Runs for as long as it is polled.
     pub(crate) async fn run_rounds(&self) {
-        let (mut number, mut was_alone) = (0usize, true);
+        let (mut number, mut was_alone, mut overlap_at) = (0usize, true, None::<Instant>);
         loop {
-            self.rounds.changed().await;
+            match overlap_at.filter(|_| self.rounds.has_held()) {
+                Some(at) => _ = timeout_at(at.into(), self.rounds.changed()).await,
+                None => self.rounds.changed().await,
+            }
             self.load.await_other_clients(&mut was_alone).await;
-            let ((begins, cells), mut unflushed, mut has_begun) = (self.rounds.next(), 0, false);
+            let (mut unflushed, mut has_begun, mut gap) = (0, false, None);
+            if overlap_at.take_if(|at| *at <= Instant::now()).is_some() {
+                // A core notices the time only at an event.
+                self.rounds.proving().for_each(|cell| _ = self.feed(cell, &mut unflushed, |_| ()));
+            }
+            let (begins, cells) = self.rounds.next();
             for cell in cells {
-                self.feed(cell, &mut unflushed, |core| match begins {
-                    true => has_begun |= core.prove_in_round(number),
-                    // Reads that miss the cache need no round.
-                    false => core.look_up(),
+                self.feed(cell, &mut unflushed, |core| {
+                    if !begins {
+                        // Reads that miss the cache need no round.
+                        core.look_up();
+                    } else if core.prove_in_round(number) {
+                        (has_begun, gap) = (true, gap.max(core.round_gap()));
+                    }
                 });
             }
-            number = number.wrapping_add(has_begun.into());
+            if has_begun {
+                (number, overlap_at) = (number.wrapping_add(1), gap.map(|gap| Instant::now() + gap));
+            }
             self.flush(unflushed, MoreRequests::Unlikely);
         }
     }

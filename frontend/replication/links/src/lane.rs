@@ -11,13 +11,16 @@
 //! ```
 //!
 //! A lone put never waits, and commits grow with the load. Puts are held for at most [`HOLD_MAX`],
-//! or until there are enough for a batch. *Deferred* puts, whose reply nobody awaits, are always
+//! or until there are enough for a batch. If the worker is distant, a few batches follow each other at its
+//! [gap](RoundTrip::gap), without waiting for the reply. *Deferred* puts, whose reply nobody awaits, are always
 //! held, with higher limits, or go along with the next ordinary put. Reads are never held and may
 //! overtake puts, as on any network. All other requests keep their order.
 
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use tercet_common::ReplicaRequest;
+use tercet_common::round_trip::{ROUNDS_MAX, RoundTrip};
 use tercet_proto::{BATCH_BYTES_TARGET, BATCH_LEN_MAX};
 
 /// The longest time for which a put is held back to join a batch. It is short for a client whose worker hangs, but
@@ -34,6 +37,8 @@ const PUT_BYTES_ENOUGH: usize = 64 * 1024;
 const DEFERRED_PUTS_ENOUGH: usize = 512;
 /// The size of the held puts, in bytes, at which they are sent if all are deferred.
 const DEFERRED_BYTES_ENOUGH: usize = 128 * 1024;
+/// The time after which a read that measures the round trip is given up for a later one, since its reply may never come.
+const TIMED_MAX: Duration = Duration::from_secs(1);
 /// The maximum number of requests in one send queue. Further requests are refused as busy.
 const LEN_MAX: usize = 262_144;
 
@@ -69,8 +74,14 @@ pub(super) struct SendQueue {
     held_since: Option<Instant>,
     /// When the oldest held put arrived that is not deferred, so that somebody awaits its reply.
     wanted_since: Option<Instant>,
-    /// The request id of the last put that was released for sending, until it is answered. New puts are held meanwhile.
-    unanswered: Option<u64>,
+    /// The request id of the last put of each of the latest [`ROUNDS_MAX`] releases, until that put or a later one of
+    /// these is answered. New puts are held meanwhile.
+    unanswered: VecDeque<u64>,
+    /// When puts were last released.
+    released_at: Option<Instant>,
+    /// The read that measures the round trip, and when it was pushed.
+    timed: Option<(u64, Instant)>,
+    round_trip: RoundTrip,
     bytes: usize,
     /// The maximum size of the requests, in bytes, if there is one. Further requests are refused as busy.
     pub(super) bytes_max: Option<usize>,
@@ -95,6 +106,12 @@ impl SendQueue {
         if !matches!(request, ReplicaRequest::Put { .. } | ReplicaRequest::Sync(_)) {
             self.ready_since.get_or_insert(now);
         }
+        if let ReplicaRequest::Get { .. }
+        | ReplicaRequest::GetForWrite { .. }
+        | ReplicaRequest::Promises { .. } = request
+        {
+            self.timed = self.timed.filter(|(_, since)| now < *since + TIMED_MAX).or(Some((id, now)));
+        }
         match request {
             ReplicaRequest::Put { .. } => {
                 self.held_since.get_or_insert(now);
@@ -105,16 +122,20 @@ impl SendQueue {
             ReplicaRequest::Get { .. } | ReplicaRequest::Promises { .. } => self.ready.push((id, request)),
             // If a promise overtook an older put, the worker would refuse that put.
             _ => {
-                self.release();
+                self.release(now);
                 self.ready.push((id, request));
             }
         }
         Ok(())
     }
 
-    fn release(&mut self) {
+    fn release(&mut self, now: Instant) {
         let Some((last, _)) = self.held.last() else { return };
-        self.unanswered = Some(*last);
+        if self.unanswered.len() == ROUNDS_MAX {
+            self.unanswered.pop_front();
+        }
+        self.unanswered.push_back(*last);
+        self.released_at = Some(now);
         match self.ready.is_empty() {
             true => self.ready = std::mem::take(&mut self.held),
             false => self.ready.append(&mut self.held),
@@ -152,30 +173,36 @@ impl SendQueue {
             _ if !self.ready.is_empty() => Due::Now,
             None => Due::Never,
             Some(_) if self.may_go(now) => Due::Now,
-            Some(since) => Due::At(since + self.hold_max()),
+            Some(since) => Due::At(self.hold_end(since)),
         }
     }
 
-    fn hold_max(&self) -> Duration {
-        if self.wanted_since.is_some() { HOLD_MAX } else { DEFERRED_HOLD_MAX }
+    /// Returns the time at which the puts that have been held `since` then have waited long enough.
+    fn hold_end(&self, since: Instant) -> Instant {
+        if self.wanted_since.is_none() {
+            return since + DEFERRED_HOLD_MAX;
+        }
+        let overlap =
+            self.released_at.zip(self.round_trip.gap()).filter(|_| self.unanswered.len() < ROUNDS_MAX);
+        overlap.map_or(since + HOLD_MAX, |(at, gap)| (since + HOLD_MAX).min(at + gap))
     }
 
     /// Whether the held puts may be sent: one is awaited and no earlier put is unanswered, or they fill a batch, or
     /// they have waited long enough.
     fn may_go(&self, now: Instant) -> bool {
-        let is_over = self.held_since.is_some_and(|since| now >= since + self.hold_max());
+        let is_over = self.held_since.is_some_and(|since| now >= self.hold_end(since));
         let (puts, bytes) = match self.wanted_since.is_some() {
             true => (PUTS_ENOUGH, PUT_BYTES_ENOUGH),
             false => (DEFERRED_PUTS_ENOUGH, DEFERRED_BYTES_ENOUGH),
         };
         let is_enough = self.held.len() >= puts || self.held_bytes >= bytes;
-        self.wanted_since.is_some() && self.unanswered.is_none() || is_enough || is_over
+        self.wanted_since.is_some() && self.unanswered.is_empty() || is_enough || is_over
     }
 
     /// Takes all requests that may be sent, up to the limits of one message.
     pub(super) fn take(&mut self, now: Instant) -> Batch {
         if self.may_go(now) {
-            self.release();
+            self.release(now);
         }
         let (mut len, mut bytes) = (0, 0);
         for (_, request) in self.ready.iter().take(BATCH_LEN_MAX) {
@@ -194,13 +221,17 @@ impl SendQueue {
 
     /// Records that the requests `ids` have been answered. Returns whether that releases held puts, so that the sending
     /// task must be woken.
-    pub(super) fn answered(&mut self, mut ids: impl Iterator<Item = u64>) -> bool {
-        let Some(last) = self.unanswered else { return false };
-        if !ids.any(|id| id == last) {
-            return false;
+    pub(super) fn answered(&mut self, ids: impl Iterator<Item = u64>, now: Instant) -> bool {
+        let before = self.unanswered.len();
+        for id in ids {
+            if let Some((_, since)) = self.timed.take_if(|(timed, _)| *timed == id) {
+                self.round_trip.record(now.saturating_duration_since(since));
+            }
+            if let Some(at) = self.unanswered.iter().position(|last| *last == id) {
+                self.unanswered.drain(..=at);
+            }
         }
-        self.unanswered = None;
-        self.wanted_since.is_some()
+        self.unanswered.len() < before && self.wanted_since.is_some() && self.is_due_earlier(now)
     }
 }
 
@@ -261,14 +292,14 @@ mod tests {
         }
         assert_eq!(waiting.due(now), Due::At(now + HOLD_MAX));
         assert!(taken(&mut waiting, now).is_empty());
-        assert!(!waiting.answered([7].into_iter()), "the answer to something else");
-        assert!(waiting.answered([7, 0].into_iter()));
+        assert!(!waiting.answered([7].into_iter(), now), "the answer to something else");
+        assert!(waiting.answered([7, 0].into_iter(), now));
         assert_eq!(waiting.due(now), Due::Now);
         assert_eq!(taken(&mut waiting, now), [1, 2, 3]);
         assert_eq!(waiting.due(now), Due::Never);
         waiting.push(4, put(1), false, now).unwrap();
-        assert!(!waiting.answered([1, 2].into_iter()), "the batch is answered with its last");
-        assert!(waiting.answered([3].into_iter()));
+        assert!(!waiting.answered([1, 2].into_iter(), now), "the batch is answered with its last");
+        assert!(waiting.answered([3].into_iter(), now));
     }
 
     #[test]
@@ -281,8 +312,28 @@ mod tests {
         assert_eq!(waiting.due(late), Due::Now);
         assert_eq!(taken(&mut waiting, late), [1, 2]);
         waiting.push(3, put(1), false, late).unwrap();
-        assert!(!waiting.answered([0].into_iter()), "what counts is the latest batch");
+        assert_eq!(waiting.next(late), Due::At(late + HOLD_MAX));
+        assert!(!waiting.answered([0].into_iter(), late), "what counts is the latest batch");
         assert_eq!(waiting.due(late), Due::At(late + HOLD_MAX));
+    }
+
+    #[test]
+    fn a_few_batches_to_a_distant_worker_wait_only_for_its_gap() {
+        let (start, mut waiting) = (Instant::now(), SendQueue::default());
+        let at = |millis: u64| start + Duration::from_millis(millis);
+        waiting.push(8, get(), false, at(0).checked_sub(TIMED_MAX).unwrap()).unwrap();
+        waiting.push(9, get(), false, at(0)).unwrap();
+        taken(&mut waiting, at(0));
+        waiting.answered([9].into_iter(), at(4));
+        for id in 0..ROUNDS_MAX as u64 {
+            waiting.push(id, put(1), false, at(4 + id.saturating_sub(1))).unwrap();
+            assert!(id == 0 || waiting.due(at(3 + id)) == Due::At(at(4 + id)));
+            assert_eq!(taken(&mut waiting, at(4 + id)), [id]);
+        }
+        waiting.push(7, put(1), false, at(8)).unwrap();
+        assert_eq!(waiting.next(at(8)), Due::At(at(8) + HOLD_MAX));
+        assert!(waiting.answered([0].into_iter(), at(8)));
+        assert_eq!(taken(&mut waiting, at(8)), [7]);
     }
 
     #[test]
@@ -310,7 +361,7 @@ mod tests {
         waiting.push(3, put(1), false, now).unwrap();
         assert_eq!(taken(&mut waiting, now), [1, 3]);
         waiting.push(4, put(1), true, now).unwrap();
-        assert!(!waiting.answered([3].into_iter()), "it has time");
+        assert!(!waiting.answered([3].into_iter(), now), "it has time");
         assert_eq!(taken(&mut waiting, now + DEFERRED_HOLD_MAX), [4]);
     }
 

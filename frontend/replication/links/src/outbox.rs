@@ -82,7 +82,7 @@ impl Outbox {
 
     pub(super) fn answered(&self, ids: impl Iterator<Item = u64>) {
         let mut state = self.0.lock();
-        if state.waiting.answered(ids) {
+        if state.waiting.answered(ids, Instant::now()) {
             wake(state, MoreRequests::Likely);
         }
     }

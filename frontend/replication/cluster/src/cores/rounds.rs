@@ -17,11 +17,10 @@ const _: () = assert!(super::CORES_MAX <= u32::BITS as usize);
 pub(super) struct Rounds {
     /// The set of cores with new reads that the task which begins rounds has not seen yet.
     due: AtomicU32,
-    /// The set of cores with a read-index check in flight ([`tercet_core::Core::is_proving`]). A bit changes
+    /// The set of cores whose read-index checks hold the next round back ([`tercet_core::Core::is_proving`]). A bit changes
     /// only under its core's lock.
     proving: AtomicU32,
-    /// The set of cores whose reads wait for the next round, which begins when no core has a
-    /// read-index check in flight.
+    /// The set of cores whose reads wait for the next round, which begins when no core is proving.
     held: AtomicU32,
     changed: Notify,
 }
@@ -44,6 +43,16 @@ impl Rounds {
         self.changed.notified().await;
     }
 
+    /// Whether reads wait for a round that cannot begin yet.
+    pub(super) fn has_held(&self) -> bool {
+        self.held.load(Ordering::SeqCst) != 0
+    }
+
+    /// Returns the indexes of the cores that were proving at their last events.
+    pub(super) fn proving(&self) -> impl Iterator<Item = usize> + use<> {
+        members(self.proving.load(Ordering::SeqCst))
+    }
+
     /// Returns whether a round begins, and the indexes of its cores. If none begins, it returns the cores with new
     /// reads, which are held for the next round.
     pub(super) fn next(&self) -> (bool, impl Iterator<Item = usize>) {
@@ -52,8 +61,12 @@ impl Rounds {
         self.held.fetch_or(new, Ordering::SeqCst);
         let begins = self.proving.load(Ordering::SeqCst) == 0;
         let set = if begins { self.held.swap(0, Ordering::SeqCst) } else { new };
-        (begins, (0..(u32::BITS - set.leading_zeros()) as usize).filter(move |cell| set & (1 << cell) != 0))
+        (begins, members(set))
     }
+}
+
+fn members(set: u32) -> impl Iterator<Item = usize> {
+    (0..(u32::BITS - set.leading_zeros()) as usize).filter(move |cell| set & (1 << cell) != 0)
 }
 
 #[cfg(test)]

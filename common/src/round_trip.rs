@@ -1,0 +1,47 @@
+//! The distance to a worker or a database, and the pace of requests that suits it.
+//!
+//! Work that arrives while a *round* of requests is under way gathers for the next round. Over a long distance it would
+//! wait for half a round trip on average, so there the next round begins before the last one has ended.
+
+use std::time::Duration;
+
+/// The most rounds that are under way because of the distance.
+pub const ROUNDS_MAX: usize = 4;
+/// The shortest round trip at which rounds overlap. Below it, full rounds save more than early ones.
+const DISTANT: Duration = Duration::from_millis(1);
+/// The least time between the beginnings of two rounds that overlap.
+const GAP_MIN: Duration = Duration::from_micros(500);
+
+/// The shortest time that a read has taken on one connection. Load and slow disks only add to a read's time, so neither
+/// is taken for distance.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct RoundTrip(Option<Duration>);
+
+impl RoundTrip {
+    pub fn record(&mut self, took: Duration) {
+        self.0 = Some(self.0.map_or(took, |shortest| shortest.min(took)));
+    }
+
+    /// Returns how long after the beginning of a round the next one may begin, or `None` if rounds should not overlap.
+    pub fn gap(self) -> Option<Duration> {
+        let distant = self.0.filter(|shortest| *shortest >= DISTANT)?;
+        Some((distant / ROUNDS_MAX as u32).max(GAP_MIN))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rounds_overlap_only_if_even_the_quickest_read_was_slow() {
+        let mut trip = RoundTrip::default();
+        assert_eq!(trip.gap(), None);
+        for (took, gap) in
+            [(20_000, Some(5_000)), (90_000, Some(5_000)), (1_200, Some(500)), (200, None), (90_000, None)]
+        {
+            trip.record(Duration::from_micros(took));
+            assert_eq!(trip.gap(), gap.map(Duration::from_micros));
+        }
+    }
+}
