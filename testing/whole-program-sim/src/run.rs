@@ -118,6 +118,8 @@ pub(crate) enum Violation {
     Abandoned,
     /// The commands of a SQL transaction were lost, ran twice, in part, out of order, or without a commit.
     Outbox,
+    /// A kind of command waited for more round trips than it may.
+    RoundTrips,
 }
 
 /// The state of the *rounds* of faults, which are the periods in which faults may begin.

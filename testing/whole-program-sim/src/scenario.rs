@@ -13,10 +13,10 @@ use tercet_worker::Config as WorkerConfig;
 
 use crate::clients::{archive, caches, large};
 use crate::faults::Fault;
-use crate::os::network::ip;
+use crate::os::network::{LATENCY_UNIT, ip};
 use crate::os::random::{chance, millis, pick, within};
 use crate::remedies::Remedy;
-use crate::scenes::ClusterScene;
+use crate::scenes::{ClusterScene, round_trips};
 use crate::shards::ShardStory;
 use crate::sites::plan::{Layout, Plan, Story};
 use crate::sole::Scene;
@@ -63,6 +63,8 @@ pub(crate) struct Scenario {
     /// cluster.
     lists_foreign_frontend: bool,
     pub(crate) latency_units_max: u32,
+    /// The time that a packet takes in addition, between a worker's machine and a machine that is no worker's.
+    pub(crate) distance_of_workers: Duration,
     pub(crate) commit_millis_max: u64,
     pub(crate) statement_timeout: Duration,
     pub(crate) slow_timeout: Duration,
@@ -202,6 +204,7 @@ impl Scenario {
             },
             lists_foreign_frontend: faults.contains(&Fault::ForeignFrontend) && chance(0.7),
             latency_units_max: pick(&[1, 2, 8]),
+            distance_of_workers: Duration::ZERO,
             commit_millis_max: pick(&[2, 6, 20]),
             statement_timeout: pick(&[3, 30, 30].map(Duration::from_secs)),
             slow_timeout: pick(&[least_slow_timeout, Duration::from_secs(6), Duration::from_secs(30)]),
@@ -268,6 +271,7 @@ impl Scenario {
             ClusterScene::OtherSettings => {
                 Self { has_archive: chance(0.4), ..self.with_defaults(frontends, 3, 1) }
             }
+            ClusterScene::RoundTrips => self.for_round_trips(3),
             ClusterScene::Caches => Self {
                 has_cache: true,
                 read_leases: (0..frontends)
@@ -275,6 +279,17 @@ impl Scenario {
                     .collect(),
                 ..self.with_defaults(frontends, 3, pick(&[1, 1, 2]))
             },
+        }
+    }
+
+    /// Turns this into one frontend whose workers are far away, and whose commits take no time.
+    fn for_round_trips(self, workers: usize) -> Self {
+        Self {
+            latency_units_max: 1,
+            distance_of_workers: round_trips::ROUND_TRIP / 2 - LATENCY_UNIT,
+            commit_millis_max: 0,
+            has_follower: false,
+            ..self.with_defaults(1, workers, 1)
         }
     }
 
@@ -307,6 +322,9 @@ impl Scenario {
     /// Turns this into a scenario of [`tercet serve`](crate::sole). Its processes have the frontends' machines, and its
     /// database has that of the only worker.
     pub(crate) fn for_serve(self, only: Option<Scene>) -> Self {
+        if only == Some(Scene::RoundTrips) {
+            return Self { has_one_database: true, ..self.for_round_trips(1) };
+        }
         let frontends = pick(&[2, 2, 3]);
         let keeps_writes = !only.is_some_and(Scene::loses_writes);
         Self {

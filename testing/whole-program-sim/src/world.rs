@@ -143,7 +143,9 @@ impl World {
             time_floor: Floor::new(),
         };
         let machines = (0..scenario.machines()).map(machine).collect();
-        Self { network: Network::new(scenario.hosts(), scenario.latency_units_max), machines, run }
+        let mut network = Network::new(scenario.hosts(), scenario.latency_units_max);
+        network.set_apart(scenario.worker_machines(), scenario.distance_of_workers);
+        Self { network, machines, run }
     }
 
     /// Starts `clients` as the process of the clients' machine, and runs all machines until it has ended. Each action

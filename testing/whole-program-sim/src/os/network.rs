@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -86,6 +87,8 @@ pub(crate) fn machine(ip: IpAddr) -> usize {
 struct Wire {
     /// The number of faults that currently cut this wire.
     cuts: usize,
+    /// The time that each packet takes in addition to its random latency.
+    distance: Duration,
     packets: VecDeque<Packet>,
     last_arrival: Duration,
 }
@@ -98,6 +101,9 @@ pub(crate) struct Network {
     /// The wires on which a packet arrives, as pairs of sender and receiver, by time of arrival.
     arrivals: BTreeMap<Duration, Vec<(usize, usize)>>,
     latency_units_max: u32,
+    /// The acknowledgements that senders get as soon as they have sent, or `None` if they wait for the real ones. Each has
+    /// the addresses of the receiver and the sender.
+    early_acks: Option<Vec<((SocketAddr, SocketAddr), u32)>>,
     traffic: Xxh3,
 }
 
@@ -109,7 +115,20 @@ impl Network {
         let hosts = (0..machines).map(|machine| net.add_host(ip(machine))).collect();
         let wires = (0..machines).map(|_| (0..machines).map(|_| Wire::default()).collect()).collect();
         let (arrivals, traffic) = (BTreeMap::new(), Xxh3::new());
-        Self { stacks: net.enter(), hosts, wires, arrivals, latency_units_max, traffic }
+        Self { stacks: net.enter(), hosts, wires, arrivals, latency_units_max, early_acks: None, traffic }
+    }
+
+    /// Lengthens the wires between these machines and all others. Data is then acknowledged at once, because turmoil's
+    /// window would allow only 64 KiB for each round trip.
+    pub(crate) fn set_apart(&mut self, machines: Range<usize>, distance: Duration) {
+        self.early_acks = (!distance.is_zero()).then(Vec::new);
+        for (from, wires) in self.wires.iter_mut().enumerate() {
+            let crossing = wires
+                .iter_mut()
+                .enumerate()
+                .filter(|(to, _)| machines.contains(to) != machines.contains(&from));
+            crossing.for_each(|(_, wire)| wire.distance = distance);
+        }
     }
 
     /// Makes `machine` the owner of all sockets that are used until the next call.
@@ -147,6 +166,12 @@ impl Network {
                 let ends = (SocketAddr::new(packet.dst, dst_port), SocketAddr::new(packet.src, src_port));
                 self.forge(ends, TcpFlags { ack: true, ..TcpFlags::default() }, seq.wrapping_add(1));
             }
+            let TcpSegment { src_port, dst_port, seq, payload, .. } = segment(&packet);
+            if let Some(acks) = self.early_acks.as_mut().filter(|_| !payload.is_empty()) {
+                let ends = (SocketAddr::new(packet.dst, *dst_port), SocketAddr::new(packet.src, *src_port));
+                acks.push((ends, seq.wrapping_add(payload.len() as u32)));
+                self.arrivals.entry(clock::now()).or_default();
+            }
             self.wires[from][to].packets.push_back(packet);
             if self.wires[from][to].cuts == 0 {
                 self.schedule(from, to);
@@ -158,12 +183,17 @@ impl Network {
         let units = (clock::now().as_nanos() / LATENCY_UNIT.as_nanos()) as u32;
         let arrival = LATENCY_UNIT * (units + random::within(1..=self.latency_units_max));
         let wire = &mut self.wires[from][to];
-        wire.last_arrival = wire.last_arrival.max(arrival);
+        wire.last_arrival = wire.last_arrival.max(arrival + wire.distance);
         self.arrivals.entry(wire.last_arrival).or_default().push((from, to));
     }
 
     /// Delivers the packets that are due, and calls `notify` with the receiving machine of each.
     pub(crate) fn deliver(&mut self, mut notify: impl FnMut(usize)) {
+        for (ends, ack) in self.early_acks.as_mut().map_or_default(std::mem::take) {
+            self.forge(ends, TcpFlags { ack: true, ..TcpFlags::default() }, ack);
+            note_output();
+            notify(machine(ends.1.ip()));
+        }
         while let Some(due) = self.arrivals.first_entry().filter(|due| *due.key() <= clock::now()) {
             for (from, to) in due.remove() {
                 let wire = &mut self.wires[from][to];

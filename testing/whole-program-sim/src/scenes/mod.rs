@@ -2,6 +2,7 @@
 
 mod caches;
 pub(crate) mod copies;
+pub(crate) mod round_trips;
 pub(crate) mod settings;
 
 use std::sync::Arc;
@@ -23,6 +24,8 @@ pub(crate) enum ClusterScene {
     OtherSettings,
     /// One database is a cache, and each frontend is replaced while its clients still reach it.
     Caches,
+    /// The workers are far away, and the round trips of each kind of command are counted.
+    RoundTrips,
 }
 
 impl ClusterScene {
@@ -40,6 +43,7 @@ impl ClusterScene {
         let outcome = match self {
             Self::Copy => serve_copy(&run).await,
             Self::Caches => caches::replace_frontends(&run).await,
+            Self::RoundTrips => round_trips::count(&run).await,
             Self::OtherSettings => {
                 let program = |machine, adjust: settings::Adjustment| {
                     let mut config = run.scenario.frontend_config(machine);

@@ -135,7 +135,11 @@ impl Database {
                 }
                 // The statement runs even if its client has left meanwhile.
                 tokio::spawn(async move {
-                    let half = || sleep(Duration::from_millis(within(0..=database.commit_millis_max / 2)));
+                    let half = async || {
+                        if let millis @ 1.. = within(0..=database.commit_millis_max / 2) {
+                            sleep(Duration::from_millis(millis)).await;
+                        }
+                    };
                     half().await;
                     statement(&database, client);
                     half().await;

@@ -36,7 +36,7 @@ use crate::os::clock;
 use crate::os::random::{chance, millis, pick, within};
 use crate::run::{Run, Violation};
 use crate::scenes::copies::{self, Method, Places};
-use crate::scenes::settings;
+use crate::scenes::{round_trips, settings};
 use crate::trace::note;
 use crate::world::{Action, Program};
 
@@ -65,6 +65,8 @@ pub(crate) enum Scene {
     GiveUp,
     /// A standby has other settings than the holder. This scene ends a seed.
     OtherSettings,
+    /// The database is far away, and the round trips of each kind of command are counted. No seed draws this scene.
+    RoundTrips,
 }
 
 impl Scene {
@@ -102,6 +104,9 @@ pub(crate) async fn direct(run: Arc<Run>, only: Option<Scene>) {
 impl Stage {
     async fn play(&self, only: Option<Scene>) -> Result<(), String> {
         let run = &self.run;
+        if only == Some(Scene::RoundTrips) {
+            return round_trips::count(run).await;
+        }
         let mut holder = self.settle().await?;
         // An original whose clients are quiet does least to keep its archive.
         if self.allows(Scene::Copy) && only.is_none_or(|it| it == Scene::Copy) && chance(0.5) {
@@ -122,7 +127,7 @@ impl Stage {
                 Scene::Restore => self.restore_without_processes(holder).await?,
                 Scene::Copy => self.serve_copy(holder).await?,
                 Scene::GiveUp => self.give_up_writes(holder).await?,
-                Scene::OtherSettings => break,
+                Scene::OtherSettings | Scene::RoundTrips => break,
             }
             holder = self.settle().await?;
             if self.rollbacks.lock().is_empty() && shows_loss(holder).await {
