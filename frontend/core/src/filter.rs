@@ -86,6 +86,8 @@ struct Filter {
     paused_until: Duration,
     /// When the filter was last needed. One that stays idle may be dropped.
     used_at: Duration,
+    /// Whether a read has used or missed the filter. Otherwise it gives way at once to one that is needed.
+    is_needed: bool,
 }
 
 struct Build {
@@ -204,26 +206,28 @@ impl Filters {
                 .is_some_and(|ours| !reports.outrank((key.partition(), ours), &partition.group))
             && filter.excludes(key.hash());
         if is_absent {
-            filter.used_at = now;
+            (filter.used_at, filter.is_needed) = (now, true);
         }
         is_absent
     }
 
     /// Adds a key to its partition's Bloom filter when a put of the key ends, with any outcome. Until then
     /// the key was busy, so the filter was not asked. Adding it at the put's start would miss a build that
-    /// begins during the put.
-    pub(super) fn put_ended(&mut self, key: &Key) {
+    /// begins during the put. Returns whether a build may be due earlier than before.
+    pub(super) fn put_ended(&mut self, key: &Key) -> bool {
         let filter =
             self.filters.get_mut(key.partition().index()).filter(|f| f.is_kept() && is_filtered(key));
-        let (Some(filter), Some(budget)) = (filter, &self.budget) else { return };
+        let (Some(filter), Some(budget)) = (filter, &self.budget) else { return false };
         let hash = key.hash();
-        if filter.complete.take_if(|bloom| bloom.insert(hash, budget).is_err()).is_some() {
+        let is_dropped = filter.complete.take_if(|bloom| bloom.insert(hash, budget).is_err()).is_some();
+        if is_dropped {
             // Its memory is free, and a filter without the deleted keys may fit.
             filter.paused_until = Duration::ZERO;
         }
         if !mutants::on(Mutant::FilterMissesPuts) {
             filter.build.take_if(|build| build.bloom.insert(hash, budget).is_err());
         }
+        is_dropped
     }
 
     /// Records that a key has been deleted, or collected after its expiry. Only reads start a rebuild, so an idle
@@ -255,6 +259,7 @@ impl Filters {
             filter.earn(CREDIT_PER_READ);
         }
         filter.is_missed = filter.build.is_some() || filter.wants_stretch();
+        filter.is_needed = true;
         filter.is_missed && self.wanted.insert(key.partition())
     }
 
@@ -343,7 +348,9 @@ impl Filters {
             filter.failures += 1;
             return;
         };
-        self.stretch_rows = (3 * self.stretch_rows + digest.entries.len()) / 4;
+        // A worker also reads the flushed rows that it leaves out.
+        let rows = if digest.next.is_some() { STRETCH_ROWS as usize } else { digest.entries.len() };
+        self.stretch_rows = (3 * self.stretch_rows + rows) / 4;
         stretch.digests.push(digest);
         if stretch.digests.len() < stretch.asked {
             build.stretch = Some(stretch);
@@ -363,7 +370,7 @@ impl Filters {
     fn evict_for(&mut self, id: PartitionId, now: Duration) {
         let mut paused_until = now + OVER_BUDGET_PAUSE;
         for filter in &mut self.filters {
-            if filter.is_kept() && now >= filter.used_at + IDLE_AFTER {
+            if filter.is_kept() && (!filter.is_needed || now >= filter.used_at + IDLE_AFTER) {
                 *filter = Filter::default();
                 paused_until = now;
             }
@@ -424,6 +431,30 @@ mod tests {
             assert_eq!((filters.next_step(1, now), filters.due_at()), (vec![], Some(now + pause)));
             parts.clock.advance_to(now + pause);
         }
+    }
+
+    #[test]
+    fn a_filter_that_no_read_has_needed_gives_way_at_once() {
+        let other = PartitionId::MIN;
+        for (is_used, paused_until) in [(false, ms(0)), (true, OVER_BUDGET_PAUSE)] {
+            let (parts, mut filters) = (Parts::owned(), filters(true));
+            assert!(
+                !is_used || filters.is_absent(&key("k"), parts.reach().partition, &Reports::default(), ms(0))
+            );
+            filters.evict_for(other, ms(0));
+            assert_eq!(filters.filters[key("k").partition().index()].is_kept(), is_used);
+            assert_eq!(filters.filters[other.index()].paused_until, paused_until);
+        }
+    }
+
+    #[test]
+    fn a_put_that_ends_the_pause_of_a_build_says_so() {
+        let (mut filters, id) = (filters(true), key("k").partition());
+        filters.budget = Some(FilterBudget::new(0));
+        filters.wanted.insert(id);
+        filters.filters[id.index()].paused_until = OVER_BUDGET_PAUSE;
+        assert!(filters.put_ended(&key("k")));
+        assert_eq!(filters.due_at(), Some(ms(0)));
     }
 
     #[test]

@@ -254,7 +254,7 @@ impl Core {
                 self.follow_batch(id, base.into_batch(), next);
             }
             (Phase::Put(put), outcome) => {
-                self.filters.put_ended(queue.key());
+                self.out.filters_changed |= self.filters.put_ended(queue.key());
                 // A batch that starts over keeps its turn.
                 let has_ended = matches!(outcome, Outcome::Done | Outcome::Failed(_));
                 match outcome {
