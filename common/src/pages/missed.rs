@@ -31,9 +31,12 @@ pub struct Missed {
 }
 
 impl Missed {
-    pub(super) fn is_small(&self) -> bool {
+    /// Whether the nodes should be read apart from their run. While the cache is overdrawn, each such read would wait for
+    /// memory, where a run that reads for itself waits only once.
+    pub(super) fn may_be_read_apart(&self) -> bool {
         let segments = self.needed.iter().filter(|child| child.is_segment());
         segments.map(|segment| segment.bytes).sum::<usize>() <= NEEDED_BYTES_MAX
+            && !self.needed[0].pager().cache.is_overdrawn()
     }
 
     pub fn needed(&self) -> impl Iterator<Item = NodeId> {

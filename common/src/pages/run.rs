@@ -50,7 +50,7 @@ pub fn inline<T>(work: impl FnOnce() -> T) -> Result<T, Interrupt> {
     inline_naming_misses(false, work).map_err(|(reason, _)| reason)
 }
 
-/// Runs `work` like [`inline`]. If it stops at nodes that are not in memory, the error has them, unless they are large.
+/// Runs `work` like [`inline`]. If it stops at nodes that are not in memory, the error has them, unless they are large or memory is short.
 ///
 /// A run that `takes_hints` stops at a prefetch already, and so names all nodes that the prefetch would read at once. That
 /// walks each tree twice, which pays only after a miss.
@@ -102,7 +102,7 @@ fn run<T>(mode: Mode, work: impl FnOnce() -> T) -> Result<T, (Interrupt, Option<
     let result = catch_unwind(AssertUnwindSafe(work));
     MODE.set(outer);
     result.map_err(|payload| match payload.downcast::<Missed>() {
-        Ok(missed) => (Interrupt::WouldBlock, Some(*missed).filter(Missed::is_small)),
+        Ok(missed) => (Interrupt::WouldBlock, Some(*missed).filter(Missed::may_be_read_apart)),
         Err(other) => (*other.downcast().unwrap_or_else(|panic| resume_unwind(panic)), None),
     })
 }

@@ -364,6 +364,17 @@ fn an_inline_run_does_not_name_the_miss_of_a_huge_element() {
 }
 
 #[test]
+fn an_inline_run_names_no_miss_while_edits_overdraw_the_cache() {
+    let store = Store::new(0);
+    let mut set = cold_set(&store, 5_000);
+    set.insert("new".into(), Score::default());
+    assert!(store.pager.cache.is_overdrawn());
+    let misses =
+        Vec::from_iter(names(20).filter_map(|name| inline_naming_misses(true, || set.score(&name)).err()));
+    assert!(!misses.is_empty() && misses.iter().all(|(_, missed)| missed.is_none()));
+}
+
+#[test]
 fn indexes_stay_in_memory_while_segments_come_and_go() {
     let store = Store::new(500_000);
     let (set, reads) = (cold_set(&store, 5_000), || store.disk.reads.load(Ordering::Relaxed));

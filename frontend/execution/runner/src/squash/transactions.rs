@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::future::ready;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
@@ -19,7 +20,7 @@ use tercet_coordinator::transaction::{Commit, Intent, OpenWrites};
 use tercet_coordinator::{Coordinator, OpError, Transaction};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::replies::Replies;
 use super::{Group, SLICE, SizeLimits};
@@ -36,6 +37,8 @@ const GROWTH: usize = 8;
 const REHEARSED_MAX: usize = 16;
 /// The rehearsals that a group may have for every [`REHEARSED_MAX`] of its commands. Each reads one level of the trees.
 const REHEARSALS: usize = 4;
+/// How long the first command of a rehearsal waits for the pages of the others, once it has its own.
+const REHEARSAL_GRACE: Duration = Duration::from_millis(100);
 
 struct Command {
     call: Call,
@@ -292,14 +295,20 @@ impl Squash {
         missed
     }
 
-    /// Reads the pages that a rehearsal has missed. After an error the first command runs alone, and so finds out whether
-    /// the error concerns it.
+    /// Reads the pages that a rehearsal has missed. After an error, or if the later commands' pages are late, the first
+    /// command runs alone, and so finds out whether that concerns it.
     async fn read_pages(&mut self, missed: Vec<Missed>) {
         let pools = self.coordinator.pools();
-        let reads = Vec::from_iter(missed.iter().map(|missed| pools.page_reads.read(missed, &pools.readers)));
-        match try_join_all(reads).await {
-            Ok(_) => self.commands[0].runs_alone = false,
-            Err(_) => self.rehearsals_left = 0,
+        let read = |missed| pools.page_reads.read(missed, &pools.readers);
+        let (all, first) = (try_join_all(Vec::from_iter(missed.iter().map(read))), read(&missed[0]));
+        let have_come = tokio::select! {
+            biased;
+            all = all => all.is_ok(),
+            () = first.then(|_| sleep(REHEARSAL_GRACE)) => false,
+        };
+        match have_come {
+            true => self.commands[0].runs_alone = false,
+            false => self.rehearsals_left = 0,
         }
     }
 

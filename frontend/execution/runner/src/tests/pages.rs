@@ -14,8 +14,8 @@ use tercet_coordinator::{Busy, OpError};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::key;
-use crate::start;
+use super::{key, squash};
+use crate::{Sequence, start};
 
 /// The length of the list's elements, at which each has a segment of its own.
 const ELEMENT_BYTES: usize = 60_000;
@@ -73,6 +73,21 @@ async fn commands_on_one_key_have_their_pages_read_at_once_and_share_the_reads_o
         assert_eq!(reply.await, Ok(Reply::Integer(sum)));
     }
     assert_eq!(*gate.reads.borrow(), 2);
+}
+
+#[tokio::test]
+async fn a_pipelined_command_does_not_wait_long_for_the_pages_of_a_later_one() {
+    let ((_, coordinator), (_, quick), (gate, slow)) =
+        (engine(), cold_list(usize::MAX), cold_list(usize::MAX));
+    *gate.is_closed.lock() = true;
+    let calls = [&quick, &slow].map(|list| sum(list, &[5]));
+    let mut replies = squash(&mut Sequence::default(), &coordinator, calls).into_iter();
+    let (first, second) = (replies.next().unwrap(), replies.next().unwrap());
+    assert_eq!(timeout(HANG / 2, first).await, Ok(Ok(Reply::Integer(5))));
+    assert!(*gate.reads.borrow() > 0, "the second command was rehearsed");
+    *gate.is_closed.lock() = false;
+    gate.opened.notify_all();
+    assert_eq!(second.await, Ok(Reply::Integer(5)));
 }
 
 #[tokio::test]
