@@ -11,20 +11,26 @@ pub const ROUNDS_MAX: usize = 4;
 const DISTANT: Duration = Duration::from_millis(1);
 /// The least time between the beginnings of two rounds that overlap.
 const GAP_MIN: Duration = Duration::from_micros(500);
+/// The number of reads from which the quickest one counts. The first few may all be slow, since caches are cold.
+pub const SAMPLES_MIN: usize = 8;
 
 /// The shortest time that a read has taken on one connection. Load and slow disks only add to a read's time, so neither
 /// is taken for distance.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct RoundTrip(Option<Duration>);
+pub struct RoundTrip {
+    shortest: Option<Duration>,
+    samples: usize,
+}
 
 impl RoundTrip {
     pub fn record(&mut self, took: Duration) {
-        self.0 = Some(self.0.map_or(took, |shortest| shortest.min(took)));
+        self.shortest = Some(self.shortest.map_or(took, |shortest| shortest.min(took)));
+        self.samples = SAMPLES_MIN.min(self.samples + 1);
     }
 
     /// Returns how long after the beginning of a round the next one may begin, or `None` if rounds should not overlap.
     pub fn gap(self) -> Option<Duration> {
-        let distant = self.0.filter(|shortest| *shortest >= DISTANT)?;
+        let distant = self.shortest.filter(|shortest| *shortest >= DISTANT && self.samples == SAMPLES_MIN)?;
         Some((distant / ROUNDS_MAX as u32).max(GAP_MIN))
     }
 }
@@ -36,6 +42,7 @@ mod tests {
     #[test]
     fn rounds_overlap_only_if_even_the_quickest_read_was_slow() {
         let mut trip = RoundTrip::default();
+        (1..SAMPLES_MIN).for_each(|_| trip.record(Duration::from_millis(400)));
         assert_eq!(trip.gap(), None);
         for (took, gap) in
             [(20_000, Some(5_000)), (90_000, Some(5_000)), (1_200, Some(500)), (200, None), (90_000, None)]

@@ -157,9 +157,9 @@ impl Call {
         (self.worker, self.target)
     }
 
-    /// Returns the time for which the call has been under way, if it is a read. A read waits for no commit.
+    /// Returns the time for which the call has been under way, if it is a read that waits for no commit.
     pub(super) fn read_time(&self, now: Duration) -> Option<Duration> {
-        let is_read = matches!(self.kind, CallKind::Get | CallKind::GetForWrite | CallKind::Promises);
+        let is_read = matches!(self.kind, CallKind::Get | CallKind::Promises);
         is_read.then(|| now.saturating_sub(self.sent))
     }
 

@@ -272,7 +272,9 @@ mod tests {
     #[test]
     fn rounds_to_distant_workers_overlap_and_each_proves_only_the_reads_before_it() {
         let (mut parts, mut index, mut out) = (Parts::owned(), ReadIndex::default(), Outbox::default());
-        (1..3).for_each(|worker| parts.workers.round_trip(worker).unwrap().record(ms(8)));
+        for worker in [1, 2].repeat(tercet_common::round_trip::SAMPLES_MIN) {
+            parts.workers.round_trip(worker).unwrap().record(ms(8));
+        }
         let mut begin = |now| {
             index.add_read(CachedRead::new(
                 read_request(),

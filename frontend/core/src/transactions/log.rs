@@ -66,7 +66,7 @@ pub(super) struct Log {
     closed: VecDeque<Batch>,
     /// When the latest batch was closed. While that is in flight, the next one gathers for [`BATCH_INTERVAL`].
     closed_at: Duration,
-    /// See [`crate::Core::round_gap`]. It takes the place of [`BATCH_INTERVAL`] while few batches are in flight.
+    /// See [`crate::Core::round_gap`]. It shortens [`BATCH_INTERVAL`] while few batches are in flight.
     gap: Option<Duration>,
     /// When the last batch became durable. From then on, the next batch waits for up to [`LINGER`].
     durable_at: Duration,
@@ -223,12 +223,12 @@ impl Log {
     /// no open batch, or too many are in flight.
     pub(super) fn batch_due_at(&self, waiting: usize, now: Duration) -> Option<Duration> {
         self.open.as_ref()?;
-        let gap = self.gap.unwrap_or(BATCH_INTERVAL);
+        let gap = self.gap.map_or(BATCH_INTERVAL, |gap| gap.min(BATCH_INTERVAL));
         match self.closed.len() {
             0 if waiting >= self.expected => Some(now),
             0 => Some(self.durable_at + LINGER),
             1..ROUNDS_MAX => Some(self.closed_at + gap),
-            ROUNDS_MAX..IN_FLIGHT_MAX => Some(self.closed_at + gap.max(BATCH_INTERVAL)),
+            ROUNDS_MAX..IN_FLIGHT_MAX => Some(self.closed_at + BATCH_INTERVAL),
             _ => None,
         }
     }
@@ -369,10 +369,14 @@ mod tests {
 
     #[test]
     fn a_few_batches_to_distant_workers_follow_each_other_closely() {
-        for (in_flight, due_at) in [(1, millis(1)), (ROUNDS_MAX - 1, millis(1)), (ROUNDS_MAX, BATCH_INTERVAL)]
-        {
+        for (in_flight, gap, due_at) in [
+            (1, 1, millis(1)),
+            (ROUNDS_MAX - 1, 1, millis(1)),
+            (ROUNDS_MAX, 1, BATCH_INTERVAL),
+            (1, 100, BATCH_INTERVAL),
+        ] {
             let mut log = log_with(in_flight);
-            log.set_gap(Some(millis(1)));
+            log.set_gap(Some(millis(gap)));
             log.append(b"a", &mut Tap::default(), &clock_at(0));
             assert_eq!(log.batch_due_at(1, millis(0)), Some(due_at));
         }

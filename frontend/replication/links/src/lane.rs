@@ -106,12 +106,6 @@ impl SendQueue {
         if !matches!(request, ReplicaRequest::Put { .. } | ReplicaRequest::Sync(_)) {
             self.ready_since.get_or_insert(now);
         }
-        if let ReplicaRequest::Get { .. }
-        | ReplicaRequest::GetForWrite { .. }
-        | ReplicaRequest::Promises { .. } = request
-        {
-            self.timed = self.timed.filter(|(_, since)| now < *since + TIMED_MAX).or(Some((id, now)));
-        }
         match request {
             ReplicaRequest::Put { .. } => {
                 self.held_since.get_or_insert(now);
@@ -119,7 +113,10 @@ impl SendQueue {
                 self.held_bytes += weight;
                 self.held.push((id, request));
             }
-            ReplicaRequest::Get { .. } | ReplicaRequest::Promises { .. } => self.ready.push((id, request)),
+            ReplicaRequest::Get { .. } | ReplicaRequest::Promises { .. } => {
+                self.timed = self.timed.filter(|(_, since)| now < *since + TIMED_MAX).or(Some((id, now)));
+                self.ready.push((id, request));
+            }
             // If a promise overtook an older put, the worker would refuse that put.
             _ => {
                 self.release(now);
@@ -322,9 +319,11 @@ mod tests {
         let (start, mut waiting) = (Instant::now(), SendQueue::default());
         let at = |millis: u64| start + Duration::from_millis(millis);
         waiting.push(8, get(), false, at(0).checked_sub(TIMED_MAX).unwrap()).unwrap();
-        waiting.push(9, get(), false, at(0)).unwrap();
-        taken(&mut waiting, at(0));
-        waiting.answered([9].into_iter(), at(4));
+        for _ in 0..tercet_common::round_trip::SAMPLES_MIN {
+            waiting.push(9, get(), false, at(0)).unwrap();
+            taken(&mut waiting, at(0));
+            waiting.answered([9].into_iter(), at(4));
+        }
         for id in 0..ROUNDS_MAX as u64 {
             waiting.push(id, put(1), false, at(4 + id.saturating_sub(1))).unwrap();
             assert!(id == 0 || waiting.due(at(3 + id)) == Due::At(at(4 + id)));
