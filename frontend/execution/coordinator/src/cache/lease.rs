@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tercet_common::mutants::{self, Mutant};
 use tercet_common::time;
+use tokio::sync::Notify;
 
 /// The time until which no other frontend can serve a shard. The cores get the lease from the workers, and copy its end
 /// here, so that a command of a cache need not lock a core.
@@ -16,12 +17,15 @@ pub struct CacheLease {
     /// The end of the lease on the clock [`time::uptime`], in microseconds.
     end_micros: AtomicU64,
     is_given_back: AtomicBool,
+    /// Notified whenever the end is set.
+    end_changed: Notify,
 }
 
 impl CacheLease {
     /// Sets the end of the lease, on the clock [`time::uptime`]. Zero says that there is no lease.
     pub fn set_end(&self, end: Duration) {
         self.end_micros.store(u64::try_from(end.as_micros()).unwrap_or(u64::MAX), SeqCst);
+        self.end_changed.notify_waiters();
     }
 
     /// Keeps the caches from ever answering again. Call it before the workers are told that a successor need not wait.
@@ -31,6 +35,17 @@ impl CacheLease {
 
     pub(super) fn is_given_back(&self) -> bool {
         self.is_given_back.load(SeqCst)
+    }
+
+    /// Waits for a moment at which the lease [holds](Self::holds).
+    pub(super) async fn until_held(&self) {
+        loop {
+            let end_changed = self.end_changed.notified();
+            if self.holds() {
+                return;
+            }
+            end_changed.await;
+        }
     }
 
     /// Whether no other frontend can have served the shard up to this moment.

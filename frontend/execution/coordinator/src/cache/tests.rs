@@ -185,6 +185,21 @@ async fn without_a_lease_an_answer_needs_a_proof_that_the_frontend_is_still_acti
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_held_answer_leaves_when_the_lease_returns_although_its_proof_hangs() {
+    let (durable, coordinator) = crate::gated::engine();
+    let (coordinator, lease) =
+        coordinator.with_test_caches(&[CACHE], TEN_VALUES, "allkeys-lru".parse().unwrap());
+    let keeper = coordinator.clone();
+    let _upkeep = AbortOnDropHandle::new(tokio::spawn(async move { keeper.keep_caches().await }));
+    durable.hold();
+    lease.set_end(Duration::ZERO);
+    let mut read = Box::pin(coordinator.get(key("k")));
+    assert!(tokio::time::timeout(Duration::from_secs(1), &mut read).await.is_err());
+    lease.set_end(Duration::MAX);
+    assert_eq!(tokio::time::timeout(Duration::from_secs(1), read).await, Ok(Ok(None)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn operations_wait_for_a_locked_key_in_their_order_and_not_for_ever() {
     let shard = Shard::new("allkeys-lru").await;
     let coordinator = &shard.coordinator;

@@ -140,7 +140,12 @@ impl Coordinator {
             if covered == 0 {
                 continue;
             }
-            let proof = self.prove_tenure().await;
+            // The durable read may need a table, which can be locked or slow for much longer than the lease is missing.
+            let proof = tokio::select! {
+                biased;
+                () = cache.lease.until_held() => Ok(()),
+                proof = self.prove_tenure() => proof,
+            };
             cache.with(|state| {
                 let (count, outcome) = match proof {
                     _ if cache.lease.holds() => (state.held.len(), Ok(())),
