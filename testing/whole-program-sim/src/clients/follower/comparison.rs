@@ -63,6 +63,9 @@ async fn read(connection: &mut Connection, name: &str, like: &Shown) -> Option<S
         Shown::Absent => connection.call(&format!("EXISTS {name}")).await.is("0").then_some(Shown::Absent),
         Shown::String(_) => text(connection.call(&format!("GET {name}")).await).map(Shown::String),
         Shown::List(_) => texts(connection.call(&format!("LRANGE {name} 0 -1")).await).map(Shown::List),
+        Shown::Set(_) => {
+            Some(Shown::Set(texts(connection.call(&format!("SMEMBERS {name}")).await)?.into_iter().collect()))
+        }
         Shown::Hash(_) => {
             let mut words = texts(connection.call(&format!("HGETALL {name}")).await)?.into_iter();
             Some(Shown::Hash(std::iter::from_fn(|| words.next().zip(words.next())).collect()))

@@ -1,6 +1,6 @@
 //! The keys that the simulated follower holds, as clients would read them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tercet_common::{UnixMillis, Value};
 use tercet_followers::testing::Replica;
@@ -18,6 +18,7 @@ pub(super) enum Shown {
     Absent,
     String(String),
     List(Vec<String>),
+    Set(BTreeSet<String>),
     Hash(BTreeMap<String, String>),
 }
 
@@ -27,6 +28,7 @@ impl Shown {
             Self::Absent => Vec::new(),
             Self::String(text) => vec![text],
             Self::List(items) => items,
+            Self::Set(members) => members.into_iter().collect(),
             Self::Hash(fields) => fields.into_values().collect(),
         };
         texts.iter().filter_map(|text| text.parse().ok()).collect()
@@ -50,6 +52,7 @@ impl Keys {
         match live.map(|entry| &entry.value) {
             None => Shown::Absent,
             Some(Value::List(list)) => Shown::List(list.iter().map(text).collect()),
+            Some(Value::Set(set)) => Shown::Set(set.as_of(now).iter().map(text).collect()),
             Some(Value::Hash(hash)) => {
                 Shown::Hash(hash.iter(now).map(|(name, field)| (text(name), text(field.value))).collect())
             }
