@@ -249,7 +249,7 @@ impl World {
         let delay = random::millis(1.0, 50.0);
         let part = match machine.program.clone().expect("a program is installed first") {
             Program::Frontend(config) => {
-                let outbox = outbox::of(&self.run, number);
+                let outbox = outbox::of(&self.run, number).filter(|_| config.outbox.is_some());
                 tercet_frontend::run(*config, outbox, None, shutdown)
                     .map_err(|error| format!("{error:?}"))
                     .boxed()

@@ -44,7 +44,8 @@ pub(crate) async fn run_earlier_cluster(run: &Arc<Run>) -> Result<Foreigner, Str
     };
     let frontends: Vec<_> = (0..scenario.frontends).chain([forgotten]).collect();
     for &machine in &frontends {
-        let mut config = scenario.frontend_config(machine);
+        // It would claim the outbox, and so rightly keep the later cluster out.
+        let mut config = tercet_config::Config { outbox: None, ..scenario.frontend_config(machine) };
         config.workers.iter_mut().zip(scenario.worker_machines()).for_each(|(it, at)| it.id = id(at));
         run.act(machine, Action::Install(Program::frontend(config)));
         run.act(machine, Action::Start);
