@@ -337,7 +337,7 @@ async fn only_one_store_reads_an_outbox_until_it_is_handed_over() {
 
 #[tokio::test]
 #[ignore = "slow: starts a server of its own"]
-async fn a_planned_switch_of_sites_takes_the_outbox_along_and_runs_nothing_twice() {
+async fn a_planned_switch_of_sites_hands_the_outbox_over_and_runs_nothing_twice() {
     let shop = Shop::open().await;
     let outbox = format!("--outbox={}", shop.database);
     let first = serve_outbox(&shop.server.create_database(), &[&outbox]).await;
