@@ -230,7 +230,8 @@ fn merge<'a>(pages: Vec<(usize, WorkerPage)>, assignment: impl Fn(PartitionId) -
         let mut agree = true;
         while let Some((worker, other)) = all.next_if(|(_, other)| other.place == key.place) {
             shown_by.push(worker);
-            agree &= other.data_type == key.data_type && other.key == key.key;
+            agree &=
+                (other.data_type, other.is_blessed, &other.key) == (key.data_type, key.is_blessed, &key.key);
             // A row without a checksum may have a damaged key.
             if !agree && other.key.hash() == other.place.1 {
                 key.key = other.key;
@@ -310,6 +311,16 @@ mod tests {
         let merged = merge(vec![cut(0, 12), cut(1, 5)], |_| &stable);
         assert_eq!((merged.keys, merged.next), (all[..5].to_vec(), cut(1, 5).1.next));
         assert!(merged.in_doubt.is_empty());
+    }
+
+    #[test]
+    fn a_key_that_only_some_replicas_show_as_blessed_is_read() {
+        let stable = held_by(&[0, 1, 2], None);
+        let with = |is_blessed| vec![ListedKey { is_blessed, ..key("a") }];
+        for first in [false, true] {
+            let merged = merge(vec![page(0, with(first)), page(1, with(!first))], |_| &stable);
+            assert_eq!((merged.keys.len(), merged.in_doubt.len()), (0, 1));
+        }
     }
 
     #[test]
