@@ -194,6 +194,7 @@ impl Cluster {
         self.up.output(args).await.expect("tercet can be run")
     }
 
+    /// Changes the number of shards. If there are then several, this waits until each running frontend has its share.
     pub(crate) async fn reshard(&self, count: &str) {
         let reshard = async || {
             let output = self.tercet(&["shards", count]).await;
@@ -204,6 +205,13 @@ impl Cluster {
             output.status.success().then_some(())
         };
         super::eventually("the cluster reshards", reshard).await;
+        let shards: usize = count.parse().expect("a number of shards");
+        if shards > 1 {
+            // A frontend that has yet to hear from every worker gets its shards only later, by a move.
+            let parts = self.parts().await;
+            let frontends = parts.iter().filter(|part| part.kind == "frontend" && part.pid.is_some()).count();
+            self.up.even_layout(shards, frontends).await.expect("the shards are spread");
+        }
     }
 
     /// Kills the frontend, starts it again, and waits until the cluster is whole.
