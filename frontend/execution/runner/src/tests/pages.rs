@@ -75,13 +75,15 @@ async fn commands_on_one_key_have_their_pages_read_at_once_and_share_the_reads_o
     assert_eq!(*gate.reads.borrow(), 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_pipelined_command_does_not_wait_long_for_the_pages_of_a_later_one() {
     let ((_, coordinator), (_, quick), (gate, slow)) =
         (engine(), cold_list(usize::MAX), cold_list(usize::MAX));
     *gate.is_closed.lock() = true;
     let calls = [&quick, &slow].map(|list| sum(list, &[5]));
     let mut replies = squash(&mut Sequence::default(), &coordinator, calls).into_iter();
+    // The clock has stood still, so that a slow machine could not cut the rehearsal short.
+    tokio::time::resume();
     let (first, second) = (replies.next().unwrap(), replies.next().unwrap());
     assert_eq!(timeout(HANG / 2, first).await, Ok(Ok(Reply::Integer(5))));
     assert!(*gate.reads.borrow() > 0, "the second command was rehearsed");
