@@ -13,11 +13,13 @@
 //! only after every call has ended, and no stale outcome reaches the reloaded replica.
 
 mod bodies;
+mod calls;
 mod fence;
 mod health;
 mod leases;
 mod leftovers;
 mod metrics;
+mod pace;
 mod register;
 mod replacement;
 mod replies;
@@ -52,15 +54,16 @@ use tokio_util::task::TaskTracker;
 use tracing::{debug, error, info, warn};
 
 use self::bodies::Bodies;
+use self::calls::Calls;
 use self::fence::Fence;
 use self::metrics::EngineMetrics;
 pub(crate) use self::register::{Refused, register_from_store};
 pub(crate) use self::replies::ReplyQueue;
 use crate::config::Config;
-use crate::replica::{Answer, Arrival, CommitId, DamageReport, Limits, Membership, Replica, Stats};
+use crate::replica::{Answer, Arrival, DamageReport, Limits, Membership, Replica, Stats};
 use crate::store::{
-    CommitBatch, CommitOutcome, DamagedRow, Identity, KeyCounts, Listing, Loaded, Page, RowAddress, Store,
-    StoreError, Usage,
+    CommitOutcome, DamagedRow, Identity, KeyCounts, Listing, Loaded, Page, RowAddress, Store, StoreError,
+    Usage,
 };
 
 /// The most rows of one transaction.
@@ -85,6 +88,8 @@ pub struct Engine {
     /// The lock that keeps the store from being opened or closed during a call. Every store call holds it shared, and
     /// opening or closing holds it exclusively.
     gate: tokio::sync::RwLock<()>,
+    commits: Calls,
+    reads: Calls,
     wakeups: Wakeups,
     /// The answers that wait for a check of the database's lock. Only a [sole](crate::sole) worker has it.
     fence: Option<Fence>,
@@ -124,11 +129,9 @@ pub struct Engine {
     pub(crate) traces: traces::Traces,
 }
 
-/// Wakes each of the engine's tasks when it has work.
+/// Wakes each of the engine's other tasks when it has work.
 #[derive(Default)]
 struct Wakeups {
-    commits: Notify,
-    reads: Notify,
     promises: Notify,
     lease_timer: Notify,
     scans: Notify,
@@ -156,6 +159,8 @@ impl Engine {
             store,
             replica: Mutex::new(Replica::new(limits)),
             gate: tokio::sync::RwLock::new(()),
+            commits: Calls::new(config.writers),
+            reads: Calls::new(config.readers),
             wakeups: Wakeups::default(),
             callers: RwLock::new(HashMap::new()),
             last_caller: AtomicU64::new(0),
@@ -300,18 +305,14 @@ impl Engine {
     }
 
     /// Starts the engine's tasks. After `stop`, each finishes its current call and ends.
-    pub fn spawn(
-        self: &Arc<Self>,
-        writers: usize,
-        readers: usize,
-        tasks: &TaskTracker,
-        stop: &CancellationToken,
-    ) {
-        for _ in 0..writers.max(1) {
+    pub fn spawn(self: &Arc<Self>, tasks: &TaskTracker, stop: &CancellationToken) {
+        // Only a fence measures the distance.
+        let may_be_distant = self.fence.is_some();
+        for _ in 0..self.commits.tasks(may_be_distant) {
             let (engine, stop) = (self.clone(), stop.clone());
             tasks.spawn(async move { engine.commit_until(&stop).await });
         }
-        for _ in 0..readers.max(1) {
+        for _ in 0..self.reads.tasks(may_be_distant) {
             let (engine, stop) = (self.clone(), stop.clone());
             tasks.spawn(async move { engine.read_until(&stop).await });
         }
@@ -369,9 +370,12 @@ impl Engine {
             (result, answers, work)
         };
         // A needless wake-up costs only one check under the lock.
+        for (has_work, calls) in [(work.commit, &self.commits), (work.read, &self.reads)] {
+            if has_work {
+                calls.wake();
+            }
+        }
         let tasks = [
-            (work.commit, &self.wakeups.commits),
-            (work.read, &self.wakeups.reads),
             (work.lease_timer, &self.wakeups.lease_timer),
             (work.promises || work.lease_record, &self.wakeups.promises),
             (work.scan, &self.wakeups.scans),
@@ -436,39 +440,6 @@ impl Engine {
         self.with(|replica| arrivals.into_iter().for_each(|arrival| replica.submit(arrival)));
     }
 
-    /// Takes the next group commit, and records how long its oldest put has waited for a writer.
-    fn begin_commit(&self, replica: &mut Replica) -> Option<(CommitId, CommitBatch)> {
-        let (id, batch) = replica.next_commit()?;
-        if let Some(arrived_us) = replica.first_arrival_us(id) {
-            self.metrics.writer_waits.record(self.now_us().saturating_sub(arrived_us) as f64 / 1e6);
-        }
-        Some((id, batch))
-    }
-
-    async fn commit_until(&self, stop: &CancellationToken) {
-        let mut stopped = pin!(stop.cancelled());
-        loop {
-            let gate = self.gate.read().await;
-            let mut next = self.with(|replica| self.begin_commit(replica));
-            while let Some((id, batch)) = next {
-                let spans = self.traces.commit(&batch);
-                let outcome = self.watched(&self.health.writes, self.store.commit(batch)).await;
-                spans.ended(&outcome);
-                self.note("group commit", &outcome);
-                next = self.with(|replica| {
-                    replica.on_commit(id, outcome);
-                    self.begin_commit(replica)
-                });
-            }
-            drop(gate);
-            tokio::select! {
-                biased;
-                () = self.wakeups.commits.notified() => {}
-                () = &mut stopped => return,
-            }
-        }
-    }
-
     fn note(&self, what: &'static str, outcome: &CommitOutcome) {
         match outcome {
             CommitOutcome::Committed { journal_seq, .. } => {
@@ -481,30 +452,6 @@ impl Engine {
             CommitOutcome::Aborted(error) => warn!(%error, what, "a transaction was aborted"),
             CommitOutcome::Unknown(error) => {
                 error!(%error, what, "the outcome of a transaction is unknown");
-            }
-        }
-    }
-
-    async fn read_until(&self, stop: &CancellationToken) {
-        let mut stopped = pin!(stop.cancelled());
-        loop {
-            let gate = self.gate.read().await;
-            let mut next = self.with(Replica::next_read);
-            while let Some((id, keys)) = next {
-                let outcome = self.watched(&self.health.reads, self.store.read(keys)).await;
-                if let Some(error) = failure(&outcome) {
-                    warn!(%error, "a batch of reads failed");
-                }
-                next = self.with(|replica| {
-                    replica.on_read(id, outcome);
-                    replica.next_read()
-                });
-            }
-            drop(gate);
-            tokio::select! {
-                biased;
-                () = self.wakeups.reads.notified() => {}
-                () = &mut stopped => return,
             }
         }
     }

@@ -151,7 +151,7 @@ impl Worker {
 
         engine.open_within(OPEN_TIMEOUT).await?;
         let (listener, local_addr) = port.listen()?;
-        engine.spawn(config.writers, config.readers, &tasks, &stop);
+        engine.spawn(&tasks, &stop);
         let stop_serving = stop.child_token();
         let (health, health_service) = tonic_health::server::health_reporter();
         until(&tasks, &stop, report_health(health, engine.watch_open()));

@@ -12,7 +12,7 @@ mod reports;
 use std::time::Duration;
 
 use tercet_common::message::Promises;
-use tercet_common::round_trip::ROUNDS_MAX;
+use tercet_common::round_trip::Distance;
 use tercet_common::{PartitionId, Promise};
 
 pub(super) use self::reports::Reports;
@@ -38,8 +38,9 @@ pub(super) struct ReadIndex {
     rounds: Arena<Round>,
     /// The number of the last round, which rotates the workers asked.
     turn: usize,
-    /// The time from which the next round may overlap the last one, or `None` if the workers are too near for that.
-    overlap_at: Option<Duration>,
+    /// When the last round began, and the workers' distance then. It is `None` if they were too near for rounds to
+    /// overlap.
+    latest: Option<(Duration, Distance)>,
 }
 
 /// Cached reads and flushes of empty partitions whose partitions have not been proven.
@@ -130,8 +131,10 @@ impl ReadIndex {
     /// Whether the next round has to wait for those that are not late and still lack most of their answers.
     pub(super) fn is_proving(&self, now: Duration) -> bool {
         let is_young = |round: &&Round| round.lateness == Lateness::OnTime && round.ended * 2 < round.asked;
-        let young_max = if self.overlap_at.is_some_and(|at| now >= at) { ROUNDS_MAX } else { 1 };
-        self.rounds.len() >= young_max && self.rounds.values().filter(is_young).count() >= young_max
+        let young = self.rounds.values().filter(is_young).count();
+        let overlap_at =
+            self.latest.and_then(|(began_at, distance)| Some(began_at + distance.gap_behind(young)?));
+        young > 0 && overlap_at.is_none_or(|at| now < at)
     }
 
     /// Begins a round for all that waits, unless one [is proving](Self::is_proving). Returns the workers to ask, of
@@ -147,7 +150,7 @@ impl ReadIndex {
             return None;
         }
         self.turn = turn;
-        self.overlap_at = workers.gap().map(|gap| now + gap);
+        self.latest = workers.distance().map(|distance| (now, distance));
         let (unproven, mut available) = (std::mem::take(&mut self.waiting), workers.available());
         let first = turn % available.len().max(1);
         available.rotate_left(first);
@@ -273,7 +276,7 @@ mod tests {
     fn rounds_to_distant_workers_overlap_and_each_proves_only_the_reads_before_it() {
         let (mut parts, mut index, mut out) = (Parts::owned(), ReadIndex::default(), Outbox::default());
         for worker in [1, 2].repeat(tercet_common::round_trip::SAMPLES_MIN) {
-            parts.workers.round_trip(worker).unwrap().record(ms(8));
+            parts.workers.round_trip(worker).unwrap().record(ms(16));
         }
         let mut begin = |now| {
             index.add_read(CachedRead::new(
@@ -284,15 +287,16 @@ mod tests {
             ));
             index.begin(0, &parts.partitions, &parts.workers, ms(now))
         };
-        let begun = [0, 1, 2, 4, 6, 8].map(&mut begin);
-        assert_eq!(begun.each_ref().map(Option::is_some), [true, false, true, true, true, false]);
+        let begun = [0, 1, 2, 4, 6, 8, 10, 12, 14, 16].map(&mut begin);
+        let waited = (0..begun.len()).filter(|nth| begun[*nth].is_none());
+        assert_eq!(Vec::from_iter(waited), [1, 9]);
         let (id, asked) = begun[0].clone().unwrap();
         for worker in asked {
             index.call_ended(Some(id), worker, Some((report(promise()), ms(0))));
         }
         let (clock, mut opened) = (ExpiryClock::default(), CollectionCache::new(0, pager(1)));
         index.judge(id, &parts.partitions, &parts.workers, clock, &mut opened, &mut out).unwrap();
-        assert_eq!((out.completions.len(), index.reads(), index.is_proving(ms(8))), (1, 5, false));
+        assert_eq!((out.completions.len(), index.reads(), index.is_proving(ms(16))), (1, 9, false));
     }
 
     #[test]

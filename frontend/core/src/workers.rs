@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tercet_common::WorkerId;
-use tercet_common::round_trip::RoundTrip;
+use tercet_common::round_trip::{Distance, RoundTrip};
 use tercet_ring::quorum::QuorumTracker;
 
 use crate::deadlines::Signs;
@@ -61,12 +61,13 @@ impl Workers {
         Some(&mut self.all.get_mut(usize::from(worker))?.round_trip)
     }
 
-    /// Returns the [gap](RoundTrip::gap) between rounds that need a majority of the workers: the median of their gaps.
-    pub(super) fn gap(&self) -> Option<Duration> {
+    /// Returns the distance for rounds that need a majority of the workers: the median of theirs.
+    pub(super) fn distance(&self) -> Option<Distance> {
         let available = self.all.iter().filter(|worker| worker.is_available);
-        let mut gaps: smallvec::SmallVec<_, 8> = available.map(|worker| worker.round_trip.gap()).collect();
-        gaps.sort_unstable();
-        *gaps.get(gaps.len() / 2)?
+        let mut all: smallvec::SmallVec<_, 8> =
+            available.map(|worker| worker.round_trip.distance()).collect();
+        all.sort_unstable();
+        *all.get(all.len() / 2)?
     }
 
     /// Sets whether a worker may be asked, and returns whether it has come back.

@@ -13,7 +13,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::round_trip::{ROUNDS_MAX, RoundTrip};
+use tercet_common::round_trip::RoundTrip;
 use tercet_common::{Refusal, ReplicaReply};
 use tokio::sync::Notify;
 
@@ -110,21 +110,26 @@ impl Fence {
 }
 
 impl Engine {
-    /// Checks the lock whenever a read needs that, for as long as it is polled.
+    /// Checks the lock whenever a read needs that, for as long as it is polled. The checks also measure the distance.
     pub(super) async fn fence_reads(&self, fence: &Fence) {
         let check = |began_us: u64| async move { (began_us, self.store.check_lock().await.is_ok()) };
         let (mut checks, mut round_trip, mut latest_us) = (FuturesUnordered::new(), RoundTrip::default(), 0);
         loop {
             let from_us = match checks.len() {
                 0 => Some(0),
-                1..ROUNDS_MAX => round_trip.gap().map(|gap| latest_us + gap.as_micros() as u64),
-                _ => None,
+                under_way => round_trip
+                    .distance()
+                    .and_then(|distance| distance.gap_behind(under_way))
+                    .map(|gap| latest_us + gap.as_micros() as u64),
             };
             tokio::select! {
                 biased;
                 Some((began_us, holds_lock)) = checks.next() => {
                     match holds_lock {
-                        true => round_trip.record(Duration::from_micros(self.now_us() - began_us)),
+                        true => {
+                            round_trip.record(Duration::from_micros(self.now_us() - began_us));
+                            self.set_distance(round_trip.distance());
+                        }
                         false => self.with(Replica::lose),
                     }
                     self.deliver(fence.end(began_us, holds_lock));

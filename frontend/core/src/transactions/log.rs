@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tercet_common::mutants::{self, Mutant};
-use tercet_common::round_trip::ROUNDS_MAX;
+use tercet_common::round_trip::Distance;
 use tercet_common::{Content, Key};
 
 use super::Cores;
@@ -66,8 +66,8 @@ pub(super) struct Log {
     closed: VecDeque<Batch>,
     /// When the latest batch was closed. While that is in flight, the next one gathers for [`BATCH_INTERVAL`].
     closed_at: Duration,
-    /// See [`crate::Core::round_gap`]. It shortens [`BATCH_INTERVAL`] while few batches are in flight.
-    gap: Option<Duration>,
+    /// See [`crate::Core::distance`]. Its gap replaces [`BATCH_INTERVAL`] while few batches are in flight.
+    distance: Option<Distance>,
     /// When the last batch became durable. From then on, the next batch waits for up to [`LINGER`].
     durable_at: Duration,
     /// The number of transactions at which the open batch stops waiting: most of those that were last answered.
@@ -215,20 +215,19 @@ impl Log {
         position
     }
 
-    pub(super) fn set_gap(&mut self, gap: Option<Duration>) {
-        self.gap = gap;
+    pub(super) fn set_distance(&mut self, distance: Option<Distance>) {
+        self.distance = distance;
     }
 
     /// The time at which the open batch is to be closed and sent, while `waiting` answers are held. `None` if there is
     /// no open batch, or too many are in flight.
     pub(super) fn batch_due_at(&self, waiting: usize, now: Duration) -> Option<Duration> {
         self.open.as_ref()?;
-        let gap = self.gap.map_or(BATCH_INTERVAL, |gap| gap.min(BATCH_INTERVAL));
+        let gap = self.distance.and_then(|distance| distance.gap_behind(self.closed.len()));
         match self.closed.len() {
             0 if waiting >= self.expected => Some(now),
             0 => Some(self.durable_at + LINGER),
-            1..ROUNDS_MAX => Some(self.closed_at + gap),
-            ROUNDS_MAX..IN_FLIGHT_MAX => Some(self.closed_at + BATCH_INTERVAL),
+            1..IN_FLIGHT_MAX => Some(self.closed_at + gap.unwrap_or(BATCH_INTERVAL)),
             _ => None,
         }
     }
@@ -369,16 +368,17 @@ mod tests {
 
     #[test]
     fn a_few_batches_to_distant_workers_follow_each_other_closely() {
-        for (in_flight, gap, due_at) in [
-            (1, 1, millis(1)),
-            (ROUNDS_MAX - 1, 1, millis(1)),
-            (ROUNDS_MAX, 1, BATCH_INTERVAL),
-            (1, 100, BATCH_INTERVAL),
+        for (in_flight, round_trip, due_at) in [
+            (1, 8, Some(millis(1))),
+            (IN_FLIGHT_MAX - 1, 8, Some(millis(1))),
+            (IN_FLIGHT_MAX, 8, None),
+            (2, 1, Some(BATCH_INTERVAL)),
+            (1, 80, Some(millis(10))),
         ] {
             let mut log = log_with(in_flight);
-            log.set_gap(Some(millis(gap)));
+            log.set_distance(Some(Distance(millis(round_trip))));
             log.append(b"a", &mut Tap::default(), &clock_at(0));
-            assert_eq!(log.batch_due_at(1, millis(0)), Some(due_at));
+            assert_eq!(log.batch_due_at(1, millis(0)), due_at);
         }
     }
 

@@ -439,7 +439,7 @@ impl Transactions {
         cores.with(self.partition, |core| {
             self.clock.tick(core.overtime(self.partition));
             self.uses_leases = core.reads_under_lease();
-            self.log.set_gap(core.round_gap());
+            self.log.set_distance(core.distance());
         });
         for id in self.locks.late(self.clock.now()) {
             if let Some(error) = self.locks.check_deadline(cores, &self.entries, id, &self.clock) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tercet_common::message::LeaseRequest;
 use tercet_common::mutants::{self, Mutant};
+use tercet_common::round_trip::Distance;
 use tercet_common::{Key, PartitionId, ReplicaReply, ReplicaRequest, Row};
 
 use super::Core;
@@ -108,15 +109,14 @@ impl Core {
     }
 
     /// Whether the next round of read-index checks has to wait for those that are under way. That may end without an event,
-    /// once the [gap](Self::round_gap) since the last round has passed.
+    /// once the [gap](Distance::gap) since the last round has passed.
     pub fn is_proving(&self) -> bool {
         self.read_index.is_proving(self.clock.now())
     }
 
-    /// Returns how long after the beginning of a round of requests the next one may begin, or `None` if the workers are so
-    /// near that rounds do not overlap.
-    pub fn round_gap(&self) -> Option<Duration> {
-        self.workers.gap()
+    /// Returns the distance to the workers, or `None` if they are so near that rounds of requests do not overlap.
+    pub fn distance(&self) -> Option<Distance> {
+        self.workers.distance()
     }
 
     /// Looks up new reads and starts a round of read-index checks, unless it [is proving](Self::is_proving). Call it

@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tercet_common::body::INLINE_BYTES_MAX;
 use tercet_common::pages::Pager;
+use tercet_common::round_trip::Distance;
 use tercet_common::{Key, PartitionId, ReplicaReply, UnixMillis, time};
 use tercet_core::{
     CallId, Core, FilterBudget, Lacking, Outbox, Outgoing, Packing, Transfer, Tuning, WorkerIx,
@@ -251,7 +252,7 @@ impl Cores {
     }
 
     /// Begins a round of read-index checks on all waiting cores whenever the previous round has ended, or has had its
-    /// [head start](Core::round_gap). Runs for as long as it is polled.
+    /// [head start](Distance::gap). Runs for as long as it is polled.
     pub(crate) async fn run_rounds(&self) {
         let (mut number, mut was_alone, mut overlap_at) = (0usize, true, None::<Instant>);
         loop {
@@ -272,7 +273,7 @@ impl Cores {
                         // Reads that miss the cache need no round.
                         core.look_up();
                     } else if core.prove_in_round(number) {
-                        (has_begun, gap) = (true, gap.max(core.round_gap()));
+                        (has_begun, gap) = (true, gap.max(core.distance().map(Distance::gap)));
                     }
                 });
             }

@@ -12,7 +12,7 @@
 //!
 //! A lone put never waits, and commits grow with the load. Puts are held for at most [`HOLD_MAX`],
 //! or until there are enough for a batch. If the worker is distant, a few batches follow each other at its
-//! [gap](RoundTrip::gap), without waiting for the reply. *Deferred* puts, whose reply nobody awaits, are always
+//! [gap](tercet_common::round_trip::Distance::gap), without waiting for the reply. *Deferred* puts, whose reply nobody awaits, are always
 //! held, with higher limits, or go along with the next ordinary put. Reads are never held and may
 //! overtake puts, as on any network. All other requests keep their order.
 
@@ -179,9 +179,8 @@ impl SendQueue {
         if self.wanted_since.is_none() {
             return since + DEFERRED_HOLD_MAX;
         }
-        let overlap =
-            self.released_at.zip(self.round_trip.gap()).filter(|_| self.unanswered.len() < ROUNDS_MAX);
-        overlap.map_or(since + HOLD_MAX, |(at, gap)| (since + HOLD_MAX).min(at + gap))
+        let gap = self.round_trip.distance().and_then(|distance| distance.gap_behind(self.unanswered.len()));
+        self.released_at.zip(gap).map_or(since + HOLD_MAX, |(at, gap)| (since + HOLD_MAX).min(at + gap))
     }
 
     /// Whether the held puts may be sent: one is awaited and no earlier put is unanswered, or they fill a batch, or
@@ -322,17 +321,17 @@ mod tests {
         for _ in 0..tercet_common::round_trip::SAMPLES_MIN {
             waiting.push(9, get(), false, at(0)).unwrap();
             taken(&mut waiting, at(0));
-            waiting.answered([9].into_iter(), at(4));
+            waiting.answered([9].into_iter(), at(8));
         }
         for id in 0..ROUNDS_MAX as u64 {
-            waiting.push(id, put(1), false, at(4 + id.saturating_sub(1))).unwrap();
-            assert!(id == 0 || waiting.due(at(3 + id)) == Due::At(at(4 + id)));
-            assert_eq!(taken(&mut waiting, at(4 + id)), [id]);
+            waiting.push(id, put(1), false, at(8 + id.saturating_sub(1))).unwrap();
+            assert!(id == 0 || waiting.due(at(7 + id)) == Due::At(at(8 + id)));
+            assert_eq!(taken(&mut waiting, at(8 + id)), [id]);
         }
-        waiting.push(7, put(1), false, at(8)).unwrap();
-        assert_eq!(waiting.next(at(8)), Due::At(at(8) + HOLD_MAX));
-        assert!(waiting.answered([0].into_iter(), at(8)));
-        assert_eq!(taken(&mut waiting, at(8)), [7]);
+        waiting.push(10, put(1), false, at(16)).unwrap();
+        assert_eq!(waiting.next(at(16)), Due::At(at(16) + HOLD_MAX));
+        assert!(waiting.answered([0].into_iter(), at(16)));
+        assert_eq!(taken(&mut waiting, at(16)), [10]);
     }
 
     #[test]

@@ -20,9 +20,6 @@ use crate::world::Action;
 pub(crate) const ROUND_TRIP: Duration = Duration::from_millis(20);
 /// The time for the last checkpoint before the restart, for the old process to exit, and for the new one to settle.
 const REST: Duration = Duration::from_secs(3);
-/// The further round trips that a command in a crowd may take under `tercet serve`, unless it only reads from memory. Only
-/// two connections read and two commit, and checkpoints use one of those.
-const WAIT_FOR_CONNECTION: f64 = 0.5;
 const CROWD: usize = 50;
 /// The commands of each kind that a client sends alone, and that each client of the crowd sends.
 const COMMANDS_ALONE: usize = 20;
@@ -99,12 +96,7 @@ pub(crate) async fn count(run: &Arc<Run>) -> Result<(), String> {
             client(run, (first..first + COMMANDS_IN_CROWD as u64).map(command), 4 * ROUND_TRIP)
         });
         let trips = try_join_all(crowd).await?.into_iter().sum::<f64>() / CROWD as f64;
-        let is_queued = run.scenario.has_one_database && !matches!(name, "GET" | "MGET");
-        judge(
-            &format!("{name}, among {CROWD} clients"),
-            trips,
-            limit + if is_queued { WAIT_FOR_CONNECTION } else { 0.0 },
-        );
+        judge(&format!("{name}, among {CROWD} clients"), trips, limit);
     }
     judge("a pipeline of 32 HSETs to a cold, large hash", pipeline(run).await?, 15.0);
     for (name, limit) in [("HGETALL of a cold, large hash", 9.0), ("HGETALL of the same hash again", 1.3)] {

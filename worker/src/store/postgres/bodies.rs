@@ -139,5 +139,5 @@ pub(super) async fn delete(session: &Session, loose: &[LooseBody]) -> Result<(),
     let client = session.writers.get().await?;
     session.memo.lock().tick();
     // It must not commit late, after a put has found the body.
-    execute_or_reopen(session, client, DROP, &[&partitions, &hashes, &roots, &holders]).await.map(drop)
+    execute_or_reopen(session, client.into(), DROP, &[&partitions, &hashes, &roots, &holders]).await.map(drop)
 }

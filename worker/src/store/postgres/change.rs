@@ -169,7 +169,7 @@ async fn run(
         }
     };
     if let Err(failure) = committing(session, client.batch_execute("COMMIT")).await {
-        return Ok(failed(client, flight, failure));
+        return Ok(failed(client.into(), flight, failure));
     }
     drop(client);
     report(session, change);
@@ -297,7 +297,8 @@ impl<'a> Statements<'a> {
             None => vec![RowOutcome::Stored; self.change.rows.len()],
             Some(written) => {
                 let written = written.into_iter().chain(again).collect();
-                outcomes(session, client, &RowColumns::of_rows(&self.change.rows)?, written).await?
+                outcomes(client, || session.timeout, &RowColumns::of_rows(&self.change.rows)?, written)
+                    .await?
             }
         };
         let obsolete_seq = within(timeout, self.log_again(client, seq)).await?;

@@ -12,7 +12,7 @@
 use std::collections::HashSet;
 use std::pin::pin;
 use std::sync::LazyLock;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tercet_common::Ballot;
 use tokio_postgres::Statement;
@@ -23,7 +23,7 @@ use super::super::journal_state::Seen;
 use super::super::memtable::REDO_DISK_BYTES;
 use super::super::{CommitBatch, CommitOutcome, RowAddress, RowOutcome, StoreError, Write};
 use super::checks::HAS_DURABLE_STORAGE;
-use super::client::AsSql;
+use super::client::{AsSql, Client};
 use super::columns::{
     HEADER_CHECKSUM, HashColumn, PartitionColumns, RowColumns, ballot_at, ballot_numbers, flushed,
     has_damaged_header,
@@ -32,8 +32,12 @@ use super::connect::within;
 use super::error::{is_clean_abort, statement_error};
 use super::fence::is_not_replaced;
 use super::journal::{InFlight, JournalRow};
-use super::pool::Pooled as Client;
+use super::shared::Shared;
 use super::{Session, limit};
+
+/// The greatest weight, in bytes, of a batch that shares its connection. A larger one would delay those behind it. Behind a
+/// statement that waits for a lock, it could also fill the server's socket until the kernel gives the connection up.
+const SHARING_BYTES_MAX: usize = 16 * 1024;
 
 /// A part of a statement that commits: a statement with parameters of its own, from `$1` on.
 pub(super) struct Part {
@@ -277,7 +281,11 @@ async fn run(session: &Session, batch: &CommitBatch) -> Result<CommitOutcome, St
     let raises = !batch.promises.is_empty() || !batch.flushes.is_empty();
     let raised = raises.then(|| PartitionColumns::new(&batch.promises, &batch.flushes)).transpose()?;
     let sql = commit_statement(rows.len() > 0, !redo.is_empty(), raises);
-    let (client, statement) = session.writers.prepared(sql).await?;
+    let bytes: usize = batch.rows.iter().map(|write| write.row.weight()).sum();
+    let (client, statement) = match bytes <= SHARING_BYTES_MAX {
+        true => session.writers.prepare(session.writers.share().await?, sql).await?,
+        false => session.writers.prepared(sql).await?,
+    };
     let flight = session.journal.begin(Seen::sums_of(batch))?;
     let seq = flight.seq();
     let places = encode_places(batch.rows.iter().map(|write| write.place));
@@ -319,15 +327,16 @@ async fn run(session: &Session, batch: &CommitBatch) -> Result<CommitOutcome, St
 /// before the commit is reported anywhere else.
 pub(super) async fn execute(
     session: &Session,
-    client: Client,
+    client: Shared,
     statement: &Statement,
     params: &[&(dyn ToSql + Sync)],
     flight: InFlight<'_>,
     rows: &RowColumns<'_>,
     landed: impl FnOnce(u64),
 ) -> CommitOutcome {
+    let timeout = || client.patience(session.timeout);
     // Pinned here, so that the large future is not copied into the timer's.
-    let answer = committing(session, pin!(client.query_one(statement, params))).await;
+    let answer = committing_within(timeout(), session, pin!(client.query_one(statement, params))).await;
     let written: Option<Vec<HashColumn>> = match answer {
         Ok(row) => row.get(0),
         Err(failure) => return failed(client, flight, failure),
@@ -338,7 +347,7 @@ pub(super) async fn execute(
         return CommitOutcome::Committed { journal_seq, rows: vec![RowOutcome::Stored; rows.len()] };
     };
     // Boxed, because this rare step would set the size of every commit's future.
-    let found = Box::pin(outcomes(session, &client, rows, written.into_iter().collect())).await;
+    let found = Box::pin(outcomes(&client, timeout, rows, written.into_iter().collect())).await;
     match found {
         Ok(rows) => CommitOutcome::Committed { journal_seq, rows },
         // Durable, but which rows it wrote cannot be said any more.
@@ -353,16 +362,16 @@ pub(super) async fn execute(
 /// database is reopened, which ends the statement before anything else is written.
 pub(super) async fn execute_or_reopen(
     session: &Session,
-    client: Client,
+    client: Shared,
     statement: &(impl AsSql + ?Sized),
     params: &[&(dyn ToSql + Sync)],
-) -> Result<(u64, Client), StoreError> {
+) -> Result<(u64, Shared), StoreError> {
     let answer = committing(session, pin!(client.execute(statement, params))).await;
     match answer {
         Ok(rows) => Ok((rows, client)),
         Err(Failure::Aborted(error)) => Err(error),
         Err(Failure::Unknown(error)) => {
-            drop(Client::take(client));
+            client.discard();
             Err(error)
         }
     }
@@ -381,11 +390,19 @@ pub(super) async fn committing<T>(
     session: &Session,
     statement: impl Future<Output = Result<T, tokio_postgres::Error>>,
 ) -> Result<T, Failure> {
-    let error = match tokio::time::timeout(session.timeout, statement).await {
+    committing_within(session.timeout, session, statement).await
+}
+
+async fn committing_within<T>(
+    timeout: Duration,
+    session: &Session,
+    statement: impl Future<Output = Result<T, tokio_postgres::Error>>,
+) -> Result<T, Failure> {
+    let error = match tokio::time::timeout(timeout, statement).await {
         Ok(Ok(answer)) => return Ok(answer),
         Ok(Err(error)) if is_clean_abort(&error) => return Err(Failure::Aborted(statement_error(&error))),
         Ok(Err(error)) => statement_error(&error),
-        Err(_) => StoreError::Timeout(format!("no answer to a commit within {:?}", session.timeout)),
+        Err(_) => StoreError::Timeout(format!("no answer to a commit within {timeout:?}")),
     };
     session.lost.lose(&error.to_string());
     Err(Failure::Unknown(error))
@@ -393,30 +410,30 @@ pub(super) async fn committing<T>(
 
 /// Ends the flight of a commit that has failed. After an unknown outcome the connection is discarded, since the
 /// statement may still be running on it.
-pub(super) fn failed(client: Client, flight: InFlight<'_>, failure: Failure) -> CommitOutcome {
+pub(super) fn failed(client: Shared, flight: InFlight<'_>, failure: Failure) -> CommitOutcome {
     match failure {
         Failure::Aborted(error) => {
             flight.aborted();
             CommitOutcome::Aborted(error)
         }
         Failure::Unknown(error) => {
-            drop(Client::take(client));
+            client.discard();
             CommitOutcome::Unknown(error)
         }
     }
 }
 
 /// Finds out why rows were not written. The stored row has an equal or higher ballot, a
-/// different key, or a damaged header.
+/// different key, or a damaged header. `timeout` gives the time for each statement.
 pub(super) async fn outcomes(
-    session: &Session,
     client: &Client,
+    timeout: impl Fn() -> Duration,
     rows: &RowColumns<'_>,
     written: HashSet<HashColumn>,
 ) -> Result<Vec<RowOutcome>, StoreError> {
-    let statement = within(session.timeout, client.prepare_cached(&STANDING)).await?;
+    let statement = within(timeout(), client.prepare_cached(&STANDING)).await?;
     let params: [&(dyn ToSql + Sync); 4] = [&rows.partition, &rows.hash, &rows.key, &rows.database];
-    let standing = within(session.timeout, client.query(&statement, &params)).await?;
+    let standing = within(timeout(), client.query(&statement, &params)).await?;
     let mut outcomes = vec![RowOutcome::Stored; rows.len()];
     for found in standing {
         let at = usize::try_from(found.get::<_, i64>(0)).unwrap_or_default().saturating_sub(1);

@@ -72,6 +72,7 @@ mod seal;
 mod server;
 mod service;
 mod set_aside;
+mod shared;
 mod shortage;
 pub(super) mod sole;
 mod stranger;

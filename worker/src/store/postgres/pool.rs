@@ -22,6 +22,7 @@ use super::error::{REFUSED, statement_error};
 use super::locks::LockKeys;
 use super::metrics::Metrics;
 use super::server::{ANOTHER_SERVER, Server};
+use super::shared::{Joinable, Shared};
 use super::{REPAIRS_MAX, checks, fence};
 
 /// The idle time after which a pooled connection is tested before it is used.
@@ -182,6 +183,10 @@ pub(super) struct Connections {
     refused_at: Arc<Mutex<Option<Instant>>>,
     /// Keeps callers in order while they wait after a refusal.
     queue: tokio::sync::Mutex<()>,
+    /// The connections on which a further call may be [queued](Self::share).
+    joinable: Mutex<Joinable>,
+    /// Lets only one caller of [`Self::share`] wait for a connection, which the others then join.
+    joining: tokio::sync::Mutex<()>,
     /// How long one statement may take, its answer included.
     pub(super) timeout: Duration,
     is_sole: bool,
@@ -206,6 +211,8 @@ impl Connections {
                 sibling,
                 refused_at: Arc::clone(&refused_at),
                 queue: tokio::sync::Mutex::default(),
+                joinable: Mutex::default(),
+                joining: tokio::sync::Mutex::default(),
                 timeout: target.timeout(),
                 is_sole: target.is_sole,
                 lost: lost.clone(),
@@ -227,7 +234,7 @@ impl Connections {
     /// Takes a connection from the pool, waiting for one if necessary. The connection was alive a moment ago. Nothing
     /// has been sent for the caller yet, so an error here has no effect on the data.
     pub(super) async fn get(&self) -> Result<Pooled, StoreError> {
-        let started = Instant::now();
+        let (started, was_empty) = (Instant::now(), self.pool.status().size == 0);
         // This also bounds the wait for a free connection, and the test of an idle one.
         let client = tokio::time::timeout(self.timeout, pin!(self.acquire()))
             .await
@@ -236,12 +243,30 @@ impl Connections {
         match &client {
             Err(StoreError::Refused(reason)) => self.lost.lose(reason),
             // The address may lead to a new primary for good, while the old one keeps the control connection alive.
-            Err(StoreError::Timeout(_)) if self.pool.status().size == 0 => {
+            Err(StoreError::Timeout(_)) if was_empty && self.pool.status().size == 0 => {
                 self.lost.lose("no further connection to this server can be opened");
             }
             _ => {}
         }
         client
+    }
+
+    /// Takes a connection like [`Self::get`]. But if all are in use, it does not wait for one that another caller of this
+    /// function has: the two share it, and their statements follow each other without a round trip in between.
+    pub(super) async fn share(&self) -> Result<Shared, StoreError> {
+        let status = self.pool.status();
+        let sibling_waits = self.is_scarce() && self.sibling.status().size == 0;
+        let mut _turn = None;
+        if self.is_sole && (sibling_waits || status.available == 0 && status.size == status.max_size) {
+            _turn = Some(self.joining.lock().await);
+            self.lost.check()?;
+            if let Some(shared) = self.joinable.lock().join(sibling_waits || self.pool.status().waiting > 0) {
+                return Ok(shared);
+            }
+        }
+        let shared = Shared::from(self.get().await?);
+        self.joinable.lock().offer(&shared);
+        Ok(shared)
     }
 
     async fn acquire(&self) -> Result<Pooled, StoreError> {
@@ -353,24 +378,28 @@ impl Writers {
         })
     }
 
-    /// Takes a connection and prepares `sql` on it. The latest statement is remembered, because most commits repeat it,
+    /// Takes a connection that no other call joins, and [prepares](Self::prepare) `sql` on it.
+    pub(super) async fn prepared(&self, sql: &str) -> Result<(Shared, Statement), StoreError> {
+        self.prepare(self.get().await?.into(), sql).await
+    }
+
+    /// Prepares `sql` on a connection of this pool. The latest statement is remembered, because most commits repeat it,
     /// and the connection's own cache would hash its long text. On failure the connection is discarded, so that the
     /// next commit does not queue behind whatever blocks it.
-    pub(super) async fn prepared(&self, sql: &str) -> Result<(Pooled, Statement), StoreError> {
-        let client = self.get().await?;
+    pub(super) async fn prepare(&self, client: Shared, sql: &str) -> Result<(Shared, Statement), StoreError> {
         if let Some((id, text, statement)) = &*self.latest.lock()
             && (*id, text.as_str()) == (Pooled::id(&client), sql)
         {
             return Ok((client, statement.clone()));
         }
-        let prepared = Box::pin(within(self.timeout, client.prepare_cached(sql))).await;
+        let prepared = Box::pin(within(client.patience(self.timeout), client.prepare_cached(sql))).await;
         match prepared {
             Ok(statement) => {
                 *self.latest.lock() = Some((Pooled::id(&client), sql.to_owned(), statement.clone()));
                 Ok((client, statement))
             }
             Err(error) => {
-                drop(Pooled::take(client));
+                client.discard();
                 Err(error)
             }
         }
@@ -389,33 +418,48 @@ impl Deref for Readers {
 }
 
 impl Readers {
-    /// Runs a query, on another connection if the first one turns out to be dead: reading twice does no harm.
+    /// Runs a query on a connection of its own.
     pub(super) async fn query(&self, sql: &str, params: Params<'_>) -> Result<Vec<Row>, StoreError> {
-        match self.query_once(sql, params).await {
+        self.query_on(self.get().await?.into(), sql, params).await
+    }
+
+    /// Runs a query that takes the database little time, on a connection that it may [share](Connections::share).
+    pub(super) async fn look_up(&self, sql: &str, params: Params<'_>) -> Result<Vec<Row>, StoreError> {
+        self.query_on(self.share().await?, sql, params).await
+    }
+
+    /// Runs a query, and again if the connection turns out to be dead: reading twice does no harm. The second try shares
+    /// no connection, since the other ones in use may be dead too.
+    async fn query_on(&self, client: Shared, sql: &str, params: Params<'_>) -> Result<Vec<Row>, StoreError> {
+        match self.query_once(client, sql, params).await {
             Err(StoreError::Unreachable(_)) => {
                 self.lost.check()?;
-                self.query_once(sql, params).await
+                self.query_once(self.get().await?.into(), sql, params).await
             }
             result => result,
         }
     }
 
-    async fn query_once(&self, sql: &str, params: Params<'_>) -> Result<Vec<Row>, StoreError> {
-        let client = self.get().await?;
+    async fn query_once(
+        &self,
+        client: Shared,
+        sql: &str,
+        params: Params<'_>,
+    ) -> Result<Vec<Row>, StoreError> {
         let result = {
             let rows = pin!(async {
                 let statement = client.prepare_cached(sql).await?;
                 client.query(&statement, params).await
             });
             tokio::select! {
-                result = within(self.timeout, rows) => result,
+                result = within(client.patience(self.timeout), rows) => result,
                 // Give up at once, since reopening the store waits for this call.
                 () = self.lost.wait() => Err(StoreError::Unreachable("the connection was lost".into())),
             }
         };
         if matches!(result, Err(StoreError::Timeout(_) | StoreError::Unreachable(_))) {
-            // Discard the connection: a late reply may still arrive on it.
-            drop(Pooled::take(client));
+            // A late reply may still arrive on the connection.
+            client.discard();
         }
         result
     }

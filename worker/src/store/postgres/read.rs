@@ -146,7 +146,7 @@ async fn read_rows(
     for chunk in wanted.chunks(READ_KEYS_MAX) {
         let partitions: Vec<i16> = chunk.iter().map(|at| smallint(keys[*at].0)).collect();
         let hashes: Vec<HashColumn> = chunk.iter().map(|at| HashColumn(keys[*at].1.0)).collect();
-        for stored in query(session, &READ, &[&partitions, &hashes, &value_bytes_max]).await? {
+        for stored in session.readers.look_up(&READ, &[&partitions, &hashes, &value_bytes_max]).await? {
             check_index(&stored)?;
             let nth = unsigned(stored.get(0))?.saturating_sub(1) as usize;
             rows.extend(chunk.get(nth).map(|at| (*at, stored)));

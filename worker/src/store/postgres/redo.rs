@@ -35,7 +35,7 @@ use super::columns::{HashColumn, RowColumns, checksum_column, signed, unsigned};
 use super::commit::{UPSERT_ROWS, execute_or_reopen, outcomes};
 use super::connect::within;
 use super::fence::is_not_replaced;
-use super::pool::Pooled;
+use super::shared::Shared;
 use super::{Session, earlier, new_keys};
 
 /// The greatest weight, in bytes, of a batch of rows that is applied to the table.
@@ -312,12 +312,13 @@ async fn write(session: &Session, batch: &[(RowAddress, &Row)]) -> Result<(), St
 /// never been observed, is logged.
 async fn write_blocked(
     session: &Session,
-    client: Pooled,
+    client: Shared,
     upsert: &Statement,
     mut rows: RowColumns<'_>,
     batch: &[(RowAddress, &Row)],
 ) -> Result<(), StoreError> {
-    for ((place, row), outcome) in batch.iter().zip(outcomes(session, &client, &rows, HashSet::new()).await?)
+    for ((place, row), outcome) in
+        batch.iter().zip(outcomes(&client, || session.timeout, &rows, HashSet::new()).await?)
     {
         let key_hash = || format!("{:032x}", u128::from_be_bytes(place.1.0));
         if outcome == RowOutcome::KeyCollision {

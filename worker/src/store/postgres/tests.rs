@@ -43,6 +43,7 @@ mod lookup;
 mod memo;
 mod monitor;
 mod packing;
+mod pipelining;
 mod pooler;
 mod prefixes;
 mod relog;
@@ -770,7 +771,7 @@ async fn a_row_that_was_written_counts_as_stored_whatever_came_after() {
     let client = session.writers.get().await.unwrap();
     let columns = RowColumns::new(mine.rows.iter().map(|write| (write.place, &*write.row))).unwrap();
     let written = [HashColumn(row("{t}a", 0, "").key.hash().0)].into_iter().collect();
-    let outcomes = commit::outcomes(&session, &client, &columns, written).await.unwrap();
+    let outcomes = commit::outcomes(&client, || session.timeout, &columns, written).await.unwrap();
     for (Write { row, .. }, outcome) in mine.rows.iter().zip(outcomes) {
         let was_written = row.key.as_bytes() == b"{t}a";
         assert_eq!(outcome == RowOutcome::Stored, was_written, "{row:?} {outcome:?}");
