@@ -95,11 +95,13 @@ fn long_the_mutant_time_goes_back_is_caught() {
 #[test]
 #[cfg(debug_assertions)] // Optimized builds have no trace events.
 #[ignore = "slow: runs the whole program under a seed"]
-fn pipelines_are_squashed() {
+fn pipelines_and_lone_writes_are_squashed() {
     let squashes = |seed: u32| {
         let (trace, _) =
             simulate(&["--trace", &seed.to_string(), "--without-faults", "--log", "tercet_runner=trace"]);
-        trace.contains("commands share a transaction") && trace.contains("commands share a read")
+        ["commands share a transaction", "commands share a read", "lone writes share a transaction"]
+            .iter()
+            .all(|event| trace.contains(event))
     };
     // Some seeds allow only one command of a connection at a time, and which ones do changes with the scenarios.
     assert!((1..=8).any(squashes));

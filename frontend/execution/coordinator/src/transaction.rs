@@ -91,7 +91,7 @@ impl OpenWrites {
         self.writer.has_given_up.store(true, Ordering::SeqCst);
     }
 
-    fn is_withdrawn(&self) -> bool {
+    pub fn is_withdrawn(&self) -> bool {
         self.writer.has_given_up.load(Ordering::SeqCst)
     }
 
@@ -175,7 +175,8 @@ pub struct Transaction {
     databases: DatabaseSet,
     shares: Shares,
     waiting: Waiting,
-    writes: Option<OpenWrites>,
+    /// The unfinished writes of the clients whose commands the transaction runs.
+    writes: SmallVec<OpenWrites, 1>,
     /// The state of the transaction's swaps and flushes. It is set if the transaction holds databases exclusively.
     pub renaming: Option<Box<Renaming>>,
 }
@@ -292,9 +293,9 @@ impl Transaction {
     }
 
     /// Orders the transaction after a client's unfinished `writes`: its changes will not survive a crash without
-    /// those. If it writes, it becomes one of them.
+    /// those. If it writes, it becomes one of them. A transaction that several clients share follows each of them.
     pub fn follow(&mut self, writes: Option<OpenWrites>) {
-        self.writes = writes;
+        self.writes.extend(writes);
     }
 
     /// Has the notices sent if the commit succeeds. `unblocked` are the blocked commands that have run last,
@@ -321,7 +322,7 @@ impl Transaction {
         mut changes: Vec<(Key, Change)>,
         then: impl FnOnce(&Result<(), CommitError>) + Send + 'static,
     ) -> Commit {
-        let withdrawn = self.writes.as_ref().is_some_and(OpenWrites::is_withdrawn);
+        let withdrawn = self.writes.iter().any(OpenWrites::is_withdrawn);
         if withdrawn || self.is_refused(&changes) {
             let refusal =
                 Err(if withdrawn { OpError::Busy(Busy::Workers) } else { OpError::ReadOnly }.into());
@@ -334,9 +335,10 @@ impl Transaction {
         }
         let mut written = self.report(changes);
         let Self { locks, hook, shares, renaming, waiting, writes, .. } = self;
-        let follows_write = writes.as_ref().is_some_and(OpenWrites::is_any);
-        let is_lone = writes.as_ref().is_some_and(|writes| writes.is_lone);
-        let open_write = writes.filter(|_| !written.is_empty()).map(|writes| writes.add());
+        let follows_write = writes.iter().any(OpenWrites::is_any);
+        let is_lone = matches!(&writes[..], [only] if only.is_lone);
+        let open_writes: SmallVec<_, 1> =
+            writes.iter().filter(|_| !written.is_empty()).map(OpenWrites::add).collect();
         if let Some(renaming) = &renaming {
             written.iter_mut().for_each(|change| change.key = renaming.names.stored_key(change.key.clone()));
         }
@@ -352,7 +354,7 @@ impl Transaction {
                 renaming.end(&outcome);
             }
             hook.end(&outcome);
-            drop((shares, open_write));
+            drop((shares, open_writes));
             then(&outcome);
             // The caller may be gone.
             let _ = tell.send(outcome);
@@ -478,7 +480,7 @@ pub enum Intent {
     /// The transaction may write, and is Tercet's own work. A read-only cluster takes its changes, and a follower
     /// shows it expired keys.
     Upkeep,
-    /// The transaction runs several commands of a pipeline. The keys after the first `required` are
+    /// The transaction runs several squashed commands. The keys after the first `required` are
     /// [optional](tercet_core::transactions::Lock::optional).
     Squash {
         required: usize,
@@ -602,7 +604,7 @@ impl Coordinator {
                 databases,
                 shares,
                 waiting,
-                writes: None,
+                writes: SmallVec::new(),
                 renaming,
             })
         }

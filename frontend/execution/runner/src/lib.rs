@@ -9,7 +9,8 @@
 //! overwrite   one key that is overwritten   function ─▶ put ─▶ reply
 //! cached      either of these in a cache    function ─▶ reply
 //! atomic      anything else                 lock ─▶ function ─▶ commit ─▶ reply
-//! squash      neighbours in a pipeline      one read or one transaction for all of them
+//! squash      neighbours in a pipeline,     one read or one transaction for all of them
+//!             or lone writes that coincide
 //! blocking    a call that may wait          a transaction of its own, or the one that gives it something
 //! ```
 
@@ -45,6 +46,7 @@ pub use self::meter::Meter;
 pub use self::offload::{offload, offload_patiently};
 pub use self::pending::{Failure, Pending};
 pub use self::sequence::Sequence;
+pub use self::squash::lone::LoneWrites;
 pub use self::squash::{SizeLimits, Ticket};
 
 /// The most keys that one command or transaction may name. All of them are in memory while it runs. This

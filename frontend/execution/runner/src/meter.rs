@@ -41,9 +41,14 @@ impl Meter {
     }
 }
 
+/// Returns the meter that the present thread has entered.
+pub(crate) fn current() -> Option<Meter> {
+    CURRENT.with_borrow(Option::clone)
+}
+
 /// Wraps a future so that it keeps the present meter in another task.
 pub(crate) fn carry<F: Future + Unpin>(mut future: F) -> impl Future<Output = F::Output> {
-    let meter = CURRENT.with_borrow(Option::clone);
+    let meter = current();
     poll_fn(move |cx| {
         let _metered = meter.as_ref().map(Meter::enter);
         future.poll_unpin(cx)
@@ -52,7 +57,7 @@ pub(crate) fn carry<F: Future + Unpin>(mut future: F) -> impl Future<Output = F:
 
 /// Wraps work for another thread, so that its processor time is added to the present meter.
 pub(crate) fn measure<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
-    let meter = CURRENT.with_borrow(Option::clone);
+    let meter = current();
     move || {
         let Some(meter) = meter else { return work() };
         let (_metered, before) = (meter.enter(), thread_time());

@@ -7,6 +7,7 @@ use std::task::{Context, Poll, ready};
 use futures_util::future::BoxFuture;
 use tercet_commands::{CommandError, Reply};
 use tercet_coordinator::{Answer, OpError};
+use tokio::sync::oneshot;
 
 use super::overwrite::WrittenReply;
 use super::read::SingleRead;
@@ -21,6 +22,8 @@ pub enum Pending {
     Written(Answer<WrittenReply>),
     /// A call that [`super::Sequence::gather`] has kept, to run together with its neighbours in a pipeline.
     Gathered(Ticket),
+    /// A call that [`super::Sequence::share`] has left to run together with those of other clients.
+    Shared(oneshot::Receiver<Pending>),
     Later(BoxFuture<'static, Result<Reply, Failure>>),
 }
 
@@ -54,6 +57,11 @@ impl Future for Pending {
                 Self::Later(future) => return future.as_mut().poll(cx),
                 Self::Gathered(ticket) => {
                     *this = ready!(ticket.poll(cx))?;
+                    continue;
+                }
+                Self::Shared(reply) => {
+                    // The sender is dropped only after a panic, or with the runtime.
+                    *this = ready!(Pin::new(reply).poll(cx)).map_err(|_| OpError::Uncertain)?;
                     continue;
                 }
                 Self::Read(read) => ready!(Pin::new(&mut read.found).poll(cx))?,

@@ -22,6 +22,8 @@ use tokio::time::{Instant, timeout};
 use super::atomic::{self, BLIND_FETCH_DELAY, Executed, Keys};
 use super::program::Program;
 use super::receipts::Output;
+use super::squash::lone::{self, LoneWrites};
+use super::squash::step::is_awaited;
 use super::squash::transactions::Squash;
 use super::squash::{Group, Kind, SizeLimits, reads};
 use super::{Failure, Pending, cached, check_key_count, meter, overwrite, read};
@@ -29,6 +31,9 @@ use super::{Failure, Pending, cached, check_key_count, meter, overwrite, read};
 /// The execution time above which a command that had to wait for its predecessor yields afterwards, so that
 /// other clients get their turn.
 const YIELD_AFTER: Duration = Duration::from_micros(100);
+
+/// The size of the arguments, in bytes, from which a lone write is not squashed. Alone, it may bypass the log.
+const LONE_BYTES_MAX: usize = 4 * 1024;
 
 /// Starts the commands of one client, chooses the route of each, and keeps them in order without waiting for their
 /// replies.
@@ -63,13 +68,18 @@ pub(super) struct Cost {
 }
 
 impl Cost {
-    fn wrote(&self, bytes: usize) {
+    pub(super) fn wrote(&self, bytes: usize) {
         self.written_bytes.fetch_max(bytes, Relaxed);
     }
 
     pub(super) fn shared_by(&self, commands: usize, bytes: usize, computed: Duration) {
         self.wrote(bytes / commands);
-        self.squashed_micros.store(computed.as_micros() as u64 / commands as u64, Relaxed);
+        self.computed(computed / commands as u32);
+    }
+
+    /// Records the time of one command that was executed after the client's task had started it.
+    pub(super) fn computed(&self, time: Duration) {
+        self.squashed_micros.store(time.as_micros() as u64, Relaxed);
     }
 }
 
@@ -139,12 +149,15 @@ impl Sequence {
         self.cost.written_bytes.swap(0, Relaxed)
     }
 
-    /// Estimates the computing time of one of the gathered commands, from the average in the client's last
-    /// shared transaction. It is zero unless commands are being gathered for a transaction.
-    pub fn squashed_time(&self) -> Duration {
-        match self.gathered.as_ref().map(|group| group.kind) {
-            Some(Kind::Transactions) => Duration::from_micros(self.cost.squashed_micros.load(Relaxed)),
-            Some(Kind::Reads) | None => Duration::ZERO,
+    /// Estimates the computing time of the command that was just `started`, from the client's last squashed one. Returns
+    /// `None` unless its execution was put off so that it can be squashed.
+    pub fn squashed_time(&self, started: &Pending) -> Option<Duration> {
+        match (started, self.gathered.as_ref().map(|group| group.kind)) {
+            (Pending::Shared(_), _) | (_, Some(Kind::Transactions)) => {
+                Some(Duration::from_micros(self.cost.squashed_micros.load(Relaxed)))
+            }
+            (_, Some(Kind::Reads)) => Some(Duration::ZERO),
+            (_, None) => None,
         }
     }
 
@@ -214,7 +227,7 @@ impl Sequence {
         }
     }
 
-    fn route_of(&mut self, coordinator: &Coordinator, call: &Call) -> Route {
+    fn route_of(&self, coordinator: &Coordinator, call: &Call) -> Route {
         let is_alone = Arc::strong_count(&self.unanswered) == 1
             && self.gathered.as_ref().is_none_or(|group| group.kind == Kind::Reads);
         match &call.keys[..] {
@@ -250,11 +263,7 @@ impl Sequence {
         limits: SizeLimits,
     ) -> Result<Pending, CommandError> {
         self.is_pipelined = true;
-        let Some(first) = call.keys.first() else { return self.start(coordinator, call) };
-        // Another database may be held by a flush.
-        let is_plain = !call.is_slow
-            && call.keys.iter().all(|used| used.key.database() == first.key.database())
-            && !matches!(self.id, Some(CommandId::Request { .. }));
+        let is_plain = self.is_plain(&call);
         let kind = match self.route_of(coordinator, &call) {
             Route::SharedRead if is_plain => Kind::Reads,
             Route::Transaction if is_plain => Kind::Transactions,
@@ -266,6 +275,45 @@ impl Sequence {
         let group =
             self.gathered.get_or_insert_with(|| Box::new(Group::new(kind, coordinator.clone(), limits)));
         Ok(group.add(call, self.id.take(), bytes))
+    }
+
+    /// Starts a call like [`Self::start`], or leaves a small write to run together with those of other clients. The call
+    /// must be in no pipeline, and name all its keys in advance. `bytes` is the size of its arguments.
+    pub fn share(
+        &mut self,
+        lone_writes: &LoneWrites,
+        coordinator: &Coordinator,
+        call: Call,
+        bytes: usize,
+    ) -> Result<Pending, CommandError> {
+        let is_shared = !self.is_unordered
+            && bytes < LONE_BYTES_MAX
+                && !call.only_reads()
+                && self.is_plain(&call)
+                && matches!(self.route_of(coordinator, &call), Route::Transaction)
+                // A cache has no commit to share.
+                && !coordinator.is_cache(call.keys[0].key.database())
+                && !is_awaited(coordinator, &call)
+                && !self.must_wait();
+        if !is_shared {
+            return self.start(coordinator, call);
+        }
+        let ((is_executing, last), (reply, replied)) = (oneshot::channel(), oneshot::channel());
+        self.last = Some(last);
+        let (id, cost, unanswered) = (self.id.take(), self.cost.clone(), self.unanswered.clone());
+        let (meter, writes) = (meter::current(), self.writes.for_command(false));
+        let command = lone::Command { call, id, cost, meter, writes, is_executing, unanswered, reply };
+        lone_writes.add(coordinator, command, bytes);
+        Ok(Pending::Shared(replied))
+    }
+
+    /// Whether the call that is being started is of a kind that can be squashed.
+    fn is_plain(&self, call: &Call) -> bool {
+        // Another database may be held by a flush.
+        let is_in = |database| call.keys.iter().all(|used| used.key.database() == database);
+        !call.is_slow
+            && call.keys.first().is_some_and(|first| is_in(first.key.database()))
+            && !matches!(self.id, Some(CommandId::Request { .. }))
     }
 
     pub fn has_gathered(&self) -> bool {

@@ -1,5 +1,6 @@
 //! Tests of the runner's routes, over engines in memory.
 
+mod lone;
 mod pages;
 
 use std::assert_matches;

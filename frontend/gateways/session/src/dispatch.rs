@@ -23,7 +23,7 @@ use tercet_coordinator::{Coordinator, OpError};
 use tercet_hub::Caller;
 use tercet_hub::ledger::{Holding, Kind};
 use tercet_proto::trace;
-use tercet_runner::{Failure, Pending, SizeLimits};
+use tercet_runner::{Failure, Pending};
 use tercet_scheduler::Scheduler;
 use tercet_table::{Entry, Overlap, Run};
 use tokio_util::task::AbortOnDropHandle;
@@ -36,7 +36,7 @@ use super::command::pubsub::end_shard_subscription;
 use super::command::table::session_handler;
 use super::confirmation::Confirmation;
 use super::failover::HOLD;
-use super::gateway::{Gateway, unix_seconds};
+use super::gateway::{Gateway, size_limits, unix_seconds};
 use super::monitor;
 use super::pipeline::{Call, Disposition, Footprint, Pipeline, Slot};
 use super::routing::following::Restart;
@@ -438,8 +438,13 @@ impl Dispatcher {
             .config
             .trace_sample
             .and_then(|share| trace::Command::sample(share, entry.name, None));
-        let has_company = behind > 0 || self.session.sequence.has_gathered();
-        let may_gather = has_company && is_squashable(entry) && self.turns.is_cheap() && traced.is_none();
+        let may_squash = is_squashable(entry) && self.turns.is_cheap() && traced.is_none();
+        let may_gather = may_squash && (behind > 0 || self.session.sequence.has_gathered());
+        // The only client that has a command in flight would wait for company in vain.
+        let may_share = may_squash
+            && !self.session.sequence.is_pipelined
+            && handle.is_none()
+            && self.gateway.budgets.in_flight() > 1;
         if !may_gather && !entry.is(Property::SetsReplyMode) {
             self.session.sequence.start_gathered();
         }
@@ -462,11 +467,13 @@ impl Dispatcher {
                         ControlFlow::Continue(unstarted) => call = unstarted,
                     }
                 }
-                match may_gather {
-                    true => {
-                        self.session.sequence.gather(coordinator, call, weight, size_limits(&self.gateway))
-                    }
-                    false => self.session.sequence.start(coordinator, call),
+                let sequence = &mut self.session.sequence;
+                if may_gather {
+                    sequence.gather(coordinator, call, weight, size_limits(&self.gateway.config))
+                } else if may_share {
+                    sequence.share(&self.gateway.lone_writes, coordinator, call, weight)
+                } else {
+                    sequence.start(coordinator, call)
                 }
             }),
             Some(Run::Data(run)) => run(coordinator, args),
@@ -484,6 +491,8 @@ impl Dispatcher {
             None => Err(wrong_arity(entry.name)),
         };
         let holds_up = answer.as_ref().is_ok_and(|pending| self.session.sequence.is_held_up_by(pending));
+        let squashed_time =
+            answer.as_ref().ok().and_then(|pending| self.session.sequence.squashed_time(pending));
         let footprint = if holds_up { Footprint::Barrier } else { footprint };
         if let Some(room) = room {
             // The room is free once the write has ended, whether its client is slow to read or has left.
@@ -516,12 +525,7 @@ impl Dispatcher {
             self.release();
         }
         if uses_data(entry) {
-            let sequence = &self.session.sequence;
-            self.turns.computed(if sequence.has_gathered() {
-                sequence.squashed_time()
-            } else {
-                now.elapsed()
-            });
+            self.turns.computed(squashed_time.unwrap_or_else(|| now.elapsed()));
         }
     }
 
@@ -679,14 +683,6 @@ fn loses_subscription(entry: &Entry, error: &Failure) -> bool {
 /// Whether the command is a call that names all its keys and never blocks.
 fn is_squashable(entry: &Entry) -> bool {
     entry.is_data() && matches!(entry.overlap, Overlap::OneKey | Overlap::Independent)
-}
-
-fn size_limits(Gateway { config, .. }: &Gateway) -> SizeLimits {
-    SizeLimits {
-        string_bytes_max: config.value_bytes_max,
-        collection_bytes_max: config.collection_bytes_max,
-        collection_len_max: config.collection_len_max,
-    }
 }
 
 fn coordinator_of<'a>(gateway: &'a Gateway, hold: Option<&'a ShardHold>) -> &'a Coordinator {

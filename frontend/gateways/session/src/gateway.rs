@@ -15,6 +15,7 @@ use tercet_hub::Hub;
 use tercet_hub::caches::CacheDatabases;
 use tercet_indexes::Indexes;
 use tercet_proto::frontends::PublishRequest;
+use tercet_runner::{LoneWrites, SizeLimits};
 use tercet_scripting::Scripting;
 use tercet_table::CommandTable;
 use tercet_users::{DEFAULT_USER, Users};
@@ -58,6 +59,7 @@ pub struct Gateway {
     pub indexes: Arc<Indexes>,
     pub(crate) table: &'static CommandTable,
     pub(crate) budgets: Budgets,
+    pub(crate) lone_writes: LoneWrites,
     pub(crate) stall: Stall,
     pub(crate) pause: Pause,
     pub(crate) freshness: Freshness,
@@ -79,6 +81,14 @@ pub(crate) struct Identity {
     pub(crate) port: u16,
     /// The `run_id` that INFO reports: 40 hexadecimal digits, new at each start.
     pub(crate) run_id: String,
+}
+
+pub(crate) fn size_limits(config: &Config) -> SizeLimits {
+    SizeLimits {
+        string_bytes_max: config.value_bytes_max,
+        collection_bytes_max: config.collection_bytes_max,
+        collection_len_max: config.collection_len_max,
+    }
 }
 
 impl Gateway {
@@ -110,6 +120,7 @@ impl Gateway {
             indexes: Indexes::new(config.clone(), coordinator.clone()),
             admission: Admission::new(coordinator.hub().scheduler()),
             budgets: Budgets::new(&config),
+            lone_writes: LoneWrites::new(size_limits(&config)),
             stall: Stall::new(&config),
             parameters: Mutex::default(),
             config,

@@ -96,12 +96,17 @@ impl Finished<'_> {
     /// run alone. Also returns the commands after that one, which are to be remembered if the transaction
     /// commits.
     pub fn record_all(all: &[Self]) -> (Option<Call>, &[Self]) {
-        let Some(last) = all.iter().rposition(|one| one.has_effect && one.id.key().is_some()) else {
+        let Some(last) = all.iter().rposition(Self::needs_receipt) else {
             return (None, all);
         };
         let (log, _) = all[last].place();
         let receipt = |one: &Self| log.receipt_of(one.place().1, &one.reply, one.has_effect);
         (Some(log.record(all[..=last].iter().filter_map(receipt).collect())), &all[last + 1..])
+    }
+
+    /// Whether the command's own transaction has to store a receipt.
+    pub fn needs_receipt(&self) -> bool {
+        self.has_effect && self.id.key().is_some()
     }
 
     /// Keeps the reply, to be stored with the connection's next receipt.

@@ -6,11 +6,15 @@
 //!         └─ the others, and the rest ─▶ as few transactions as possible ┘
 //! ```
 //!
+//! The lone writes of different clients are squashed too, by [`lone`].
+//!
 //! Squashing only saves work, and each command still succeeds or fails by itself. A command runs alone if
 //! sharing could tie its outcome to another command's.
 
+pub(super) mod lone;
 pub(super) mod reads;
 mod replies;
+pub(super) mod step;
 pub(super) mod transactions;
 
 use std::time::Duration;
@@ -29,6 +33,9 @@ use super::Pending;
 /// their writes fit into the log without holders or parts.
 const COMMANDS_MAX: usize = 256;
 const BYTES_MAX: usize = 32 * 1024;
+/// The factor by which a group's next shared transaction may have more commands than the last one has executed. So after
+/// a transaction that ended early, the work on keys that go unused stays in proportion.
+const GROWTH: usize = 8;
 /// The time after which a squashed read or transaction takes no further command, so that other clients have
 /// their turn.
 const SLICE: Duration = Duration::from_micros(500);

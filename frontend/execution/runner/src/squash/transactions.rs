@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
-use tercet_commands::{Call, CommandError, Reply};
+use tercet_commands::Call;
 use tercet_common::pages::Missed;
 use tercet_coordinator::receipts::{CommandId, Finished};
 use tercet_coordinator::transaction::{Commit, Intent, OpenWrites};
@@ -23,16 +23,13 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::replies::Replies;
-use super::{Group, SLICE, SizeLimits};
+use super::step::{self, CommandResult, Excluded, is_awaited};
+use super::{GROWTH, Group, SLICE, SizeLimits};
 use crate::atomic::{self, BLIND_FETCH_DELAY, Keys};
 use crate::draft::Draft;
-use crate::receipts::Output;
 use crate::sequence::{Cost, Executor, reads_cold_slice};
 use crate::{Failure, Pending};
 
-/// The factor by which a pipeline's next shared transaction may have more commands than the last one has
-/// executed. So after a transaction that ended early, the work on keys that go unused stays in proportion.
-const GROWTH: usize = 8;
 /// The most commands of one rehearsal. Each may take a thread and a few pages.
 const REHEARSED_MAX: usize = 16;
 /// The rehearsals that a group may have for every [`REHEARSED_MAX`] of its commands. Each reads one level of the trees.
@@ -55,13 +52,6 @@ impl Command {
         let (keys, coordinator) = (Keys::of([&self.call]), coordinator.clone());
         self.fetch = Some(tokio::spawn(async move { keys.fetch_ahead(&coordinator).await }));
     }
-}
-
-/// The result of one command in a shared transaction, kept until the commit's outcome is known.
-struct CommandResult {
-    reply: Result<Reply, CommandError>,
-    only_reads: bool,
-    has_effect: bool,
 }
 
 /// The state of a group of pipelined commands while it is executed, in as few transactions as possible.
@@ -267,13 +257,7 @@ impl Squash {
         let unanswered = self.unanswered.clone();
         self.replies.send(commit.map(move |outcome| {
             drop(unanswered);
-            ran.into_iter().map(move |CommandResult { reply, only_reads, has_effect }| {
-                Pending::from(match outcome.clone().map_err(atomic::commit_error) {
-                    Ok(()) => reply.map_err(Failure::from),
-                    Err(OpError::Uncertain) if !has_effect => Err(OpError::ReadUnavailable.into()),
-                    Err(error) => Err(atomic::failure(error, only_reads)),
-                })
-            })
+            ran.into_iter().map(move |result| Pending::from(result.answer(&outcome)))
         }));
     }
 
@@ -323,23 +307,14 @@ impl Squash {
     fn run(&mut self, draft: &mut Draft, len: usize, until: Instant) -> Option<Vec<CommandResult>> {
         let mut ran = Vec::with_capacity(len);
         for Command { call, runs_alone, .. } in self.commands.range_mut(..len) {
-            let places = draft.places_of(call);
-            // Clients block while they hold the key's lock, so only this check under the lock is reliable.
-            if places.contains(&None) || is_awaited(&self.coordinator, call) {
-                break;
+            match step::run(draft, &self.coordinator, self.limits, call) {
+                Ok(result) => ran.push(result),
+                Err(Excluded::Unready) => break,
+                Err(reason) => {
+                    *runs_alone = true;
+                    return (reason == Excluded::Interrupted).then_some(ran);
+                }
             }
-            let changes_before = draft.change_count;
-            let reply = draft.run_at(call, &places);
-            let (has_effect, is_interrupted) =
-                (draft.change_count > changes_before, draft.interrupt.take().is_some());
-            let mut values = places.iter().filter_map(|at| draft.changed_value((*at)?));
-            let is_committable = draft.is_committable() && values.all(|value| self.limits.allow(value));
-            if is_interrupted || !is_committable {
-                *runs_alone = true;
-                return is_committable.then_some(ran);
-            }
-            draft.hub().track(call);
-            ran.push(CommandResult { reply, only_reads: call.only_reads(), has_effect });
             if Instant::now() > until {
                 break;
             }
@@ -350,18 +325,10 @@ impl Squash {
     /// Commits the draft together with the receipts of the commands that `ran` on it. Returns `None` if the
     /// commit is refused, in which case it has no effect.
     fn commit(&self, mut draft: Box<Draft>, ran: &[CommandResult]) -> Option<Commit> {
-        let finished = self.commands.iter().zip(ran).filter_map(|(command, ran)| {
-            Some(Finished {
-                id: command.id.as_ref()?,
-                reply: ran.reply.to_reply(),
-                has_effect: ran.has_effect,
-            })
-        });
-        let finished: Vec<_> = finished.collect();
-        let (record, unrecorded) = Finished::record_all(&finished);
-        if let Some(mut record) = record {
-            draft.run_sparing(&mut record, 0).ok().filter(|_| draft.is_committable())?;
-        }
+        let finished = self.commands.iter().zip(ran);
+        let finished =
+            Vec::from_iter(finished.filter_map(|(command, ran)| Some(ran.finished(command.id.as_ref()?))));
+        let unrecorded = step::record(&mut draft, &finished)?;
         let key_counts = self.commands.range(..ran.len()).map(|command| command.call.keys.len());
         draft.transaction.follow(self.writes.clone());
         let mut commit = atomic::commit(draft, key_counts);
@@ -371,10 +338,4 @@ impl Squash {
         unrecorded.iter().for_each(Finished::remember);
         Some(commit)
     }
-}
-
-/// Whether a blocked client waits for one of the call's keys. Such a call is not squashed, because the client
-/// is served right after it, and may need other keys.
-fn is_awaited(coordinator: &Coordinator, call: &Call) -> bool {
-    call.keys.iter().any(|used| coordinator.waiters().has(&used.key))
 }

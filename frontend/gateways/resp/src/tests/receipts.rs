@@ -65,6 +65,26 @@ async fn no_write_runs_again_after_a_later_effect() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn lone_writes_that_share_a_transaction_each_have_their_receipt() {
+    let server = TestServer::new();
+    let _busy = server.keep_busy().await;
+    let input = "INCR n\r\n";
+    let mut handovers = [(); 4].map(|()| Handover { input: input.into(), ..Handover::default() });
+    for is_first in [true, false] {
+        let (mut clients, submitted) = (Vec::new(), server.engine.submitted());
+        for handover in &mut handovers {
+            clients.push(relay(&server, handover).await);
+            handover.lose(input.len(), 0);
+        }
+        for (client, nth) in clients.iter_mut().zip(1..) {
+            assert_eq!(client.next_answer().await, nth.to_string());
+        }
+        assert!(!is_first || server.engine.submitted() < submitted + clients.len(), "no write has shared");
+    }
+    server.connect().play("GET n => 4").await;
+}
+
 #[tokio::test]
 async fn a_repeated_reply_cancels_a_watch() {
     let mut client = lose_replies(&TestServer::new(), &["WATCH k", "MGET k x", "INCR n"]).await;

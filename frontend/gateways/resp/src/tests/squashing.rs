@@ -1,4 +1,4 @@
-//! The commands of a pipeline share transactions, and clients cannot tell.
+//! The commands of a pipeline share transactions, as do the lone writes of different clients, and clients cannot tell.
 //!
 //! The clock is paused, so that no transaction ends because the machine is slow.
 
@@ -167,9 +167,9 @@ fn draw_commands(random: &mut SmallRng) -> Vec<String> {
     commands
 }
 
-/// Sends `commands` to a new server in pipelines of `depth` commands. Returns everything that clients can see
+/// Sends `commands` to a new server, `depth` at a time and spread over `clients` connections. Returns everything that clients can see
 /// of them, such as replies, events and MONITOR lines, and the number of operations that the engine got.
-async fn observe(commands: &[String], depth: usize) -> (Vec<String>, usize) {
+async fn observe(commands: &[String], depth: usize, clients: usize) -> (Vec<String>, usize) {
     let server = TestServer::with_endless_turns();
     server.engine.inner.set_now(UnixMillis(4_000_000_000_000));
     let [mut client, mut subscriber, mut monitor] = [(); 3].map(|()| server.connect());
@@ -178,11 +178,19 @@ async fn observe(commands: &[String], depth: usize) -> (Vec<String>, usize) {
     client.ok("SLOWLOG RESET").await;
     subscriber.answer("PSUBSCRIBE *").await;
     monitor.ok("MONITOR").await;
-    let mut seen = Vec::new();
+    let (mut seen, mut clients) = (Vec::new(), Vec::from_iter((0..clients).map(|_| server.connect())));
+    let _busy = server.keep_busy().await;
     for commands in commands.chunks(depth) {
-        client.send(commands.join("\r\n") + "\r\n").await;
-        let answers = answers(&mut client, commands.len()).await;
-        seen.extend(commands.iter().zip(answers).map(|(command, answer)| format!("{command} => {answer}")));
+        let shares = commands.chunks(depth / clients.len());
+        for (client, commands) in clients.iter_mut().zip(shares.clone()) {
+            client.send(commands.join("\r\n") + "\r\n").await;
+        }
+        for (client, commands) in clients.iter_mut().zip(shares) {
+            let answers = answers(client, commands.len()).await;
+            seen.extend(
+                commands.iter().zip(answers).map(|(command, answer)| format!("{command} => {answer}")),
+            );
+        }
     }
     client.answer("PUBLISH the finish").await;
     for listener in [&mut subscriber, &mut monitor] {
@@ -200,15 +208,32 @@ async fn observe(commands: &[String], depth: usize) -> (Vec<String>, usize) {
     (seen, server.engine.submitted())
 }
 
+async fn assert_only_work_is_saved(commands: &[String], depth: usize, clients: usize, seed: u64) {
+    let (singly, operations) = observe(commands, 1, 1).await;
+    let (together, fewer_operations) = observe(commands, depth, clients).await;
+    assert_eq!(singly.iter().zip(&together).find(|(one, other)| one != other), None, "seed {seed}");
+    assert_eq!(singly.len(), together.len(), "seed {seed}");
+    assert!(fewer_operations < operations, "seed {seed}: no commands were squashed");
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_pipeline_looks_like_its_commands_sent_singly() {
     for seed in 0..20 {
         let mut random = SmallRng::seed_from_u64(seed);
-        let commands = draw_commands(&mut random);
-        let (singly, operations) = observe(&commands, 1).await;
-        let (together, fewer_operations) = observe(&commands, random.random_range(6..50)).await;
-        assert_eq!(singly.iter().zip(&together).find(|(one, other)| one != other), None, "seed {seed}");
-        assert_eq!(singly.len(), together.len(), "seed {seed}");
-        assert!(fewer_operations < operations, "seed {seed}: no commands were squashed");
+        assert_only_work_is_saved(&draw_commands(&mut random), random.random_range(6..50), 1, seed).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lone_writes_that_coincide_look_like_the_same_writes_one_after_another() {
+    // Commands that take other routes may pass the shared ones, since no client has sent both.
+    const SHARED: &str = "incr append getdel msetnx pexpire persist setbit lmove ltrim hset hdel sadd smove zadd \
+        zpopmin xadd";
+    let is_shared = |command: &String| SHARED.split(' ').any(|name| command.split(' ').next() == Some(name));
+    for seed in 0..20 {
+        let mut random = SmallRng::seed_from_u64(seed);
+        let commands = Vec::from_iter(draw_commands(&mut random).into_iter().filter(is_shared));
+        let clients = random.random_range(4..12);
+        assert_only_work_is_saved(&commands, clients, clients, seed).await;
     }
 }

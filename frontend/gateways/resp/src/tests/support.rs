@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tercet_admission::Budget;
+use tercet_common::{Database, Key};
 use tercet_config::{Config, Secret};
 use tercet_coordinator::gated::{GatedEngine, engine_over};
 use tercet_coordinator::memory::MemoryEngine;
@@ -124,6 +125,16 @@ impl TestServer {
         let (socket, registration) = (Socket::new(theirs, read_ahead), self.gateway.clients.enter(peer));
         let connection = Connection::new(socket, self.gateway.clone(), registration);
         TestClient { stream, task: tokio::spawn(connection.with_turn_max(self.turn_max).run()) }
+    }
+
+    /// Keeps another client's command in flight until the result is dropped, so that lone writes expect company.
+    pub(super) async fn keep_busy(&self) -> impl Sized + use<> {
+        let key = Key::new(Database::ZERO, "kept-busy").expect("this key is valid");
+        let held = self.gateway.coordinator.begin(vec![key]).await.expect("the key is free");
+        let (mut client, submitted) = (self.connect(), self.engine.submitted());
+        client.send("INCR kept-busy\r\n").await;
+        self.engine.until_submitted(submitted + 1).await;
+        (held, client)
     }
 
     /// Returns a server with a new gateway over the same engine and data, as after a restart of the frontend.
