@@ -21,6 +21,8 @@ enum Setup {
     Production,
     /// `tercet serve` on a PostgreSQL with default settings
     Serve,
+    /// The same, with clients that use REST
+    ServeRest,
     /// One Kvrocks that syncs every write
     Kvrocks,
     /// BullMQ's own backend on a PostgreSQL with default settings, in the rows bullmq and jobs
@@ -36,6 +38,7 @@ impl Setup {
             Self::Archive => Kind::Archiving,
             Self::Production => Kind::Production,
             Self::Serve => Kind::Serve,
+            Self::ServeRest => Kind::ServeRest,
             Self::Kvrocks => Kind::Kvrocks,
             Self::Postgres => Kind::Postgres,
             Self::RedisTrio => Kind::RedisTrio,
@@ -111,12 +114,15 @@ pub(crate) struct Args {
     /// Leave Redis with two replicas out of the row applications
     #[arg(long)]
     pub(crate) no_redis_trio: bool,
-    /// Add this to the round trip to workers and to Redis's replicas, in rows that compare systems
+    /// Add this to the round trip to workers, to the database of tercet serve and to Redis's replicas, in rows that compare systems
     #[arg(long, value_name = "MS", default_value_t = 0)]
     pub(crate) delay_ms: u64,
     /// Add this to every sync of every store, as on a cloud's block storage. It needs a C compiler
     #[arg(long, value_name = "MS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=1000))]
     pub(crate) sync_ms: u64,
+    /// The threads of Kvrocks. Each waits for its own write's sync, so it does best with many
+    #[arg(long, value_name = "N", default_value_t = 128, value_parser = clap::value_parser!(u16).range(1..=256))]
+    pub(crate) kvrocks_threads: u16,
     /// Give Tercet deadlines of 10 to 30 s, for a disk that pauses. The pauses then show as latency
     #[arg(long)]
     pub(crate) patient: bool,
@@ -180,7 +186,7 @@ impl Args {
     /// Returns the cluster of Tercet that `--setups` names first.
     pub(crate) fn first_setup(&self) -> Kind {
         let mut kinds = self.setups.iter().map(|setup| setup.kind());
-        kinds.find(|kind| !kind.is_peer() && *kind != Kind::Serve).unwrap_or(Kind::Tercet4)
+        kinds.find(|kind| !kind.is_peer() && !kind.is_serve()).unwrap_or(Kind::Tercet4)
     }
 
     pub(crate) fn wants(&self, workload: &str) -> bool {

@@ -63,6 +63,7 @@ async fn measure(args: &Args) -> anyhow::Result<ExitCode> {
         dir: args.dir.clone().unwrap_or_else(std::env::temp_dir),
         postgres: postgres_programs(args.postgres_bin.as_deref())?,
         delay: Duration::from_millis(args.delay_ms),
+        kvrocks_threads: args.kvrocks_threads,
         has_slow_syncs: library.is_some(),
         has_long_deadlines: args.patient,
         tercet: Binary::locate(args.tercet.clone()).await?,

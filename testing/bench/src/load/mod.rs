@@ -9,6 +9,7 @@ mod client;
 pub(crate) mod documents;
 pub(crate) mod open;
 pub(crate) mod outbox;
+mod rest;
 pub(crate) mod steady;
 pub(crate) mod template;
 pub(crate) mod traffic;
@@ -235,6 +236,7 @@ async fn run(shared: Arc<Shared>, clients: usize) -> anyhow::Result<()> {
     let mut all = JoinSet::new();
     for _ in 0..clients {
         match shared.source.work.command {
+            _ if shared.source.work.is_rest => all.spawn(rest::run(shared.clone())),
             Command::Template(_) => all.spawn(template::run(shared.clone())),
             _ => all.spawn(client::run(shared.clone())),
         };

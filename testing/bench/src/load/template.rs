@@ -63,6 +63,26 @@ fn parse(text: &str, work: Work) -> Vec<Vec<Command>> {
     text.split('|').map(round_trip).collect()
 }
 
+/// A template for a client that sends the commands in another protocol. It may use neither scripts nor replies.
+pub(super) struct Template(Vec<Command>);
+
+impl Template {
+    pub(super) fn of(work: Work) -> Self {
+        Self(parse(work.command.name(), work).into_iter().flatten().collect())
+    }
+
+    /// Appends all commands of the next operation. Returns false if there is none.
+    pub(super) fn next(
+        &self,
+        source: &Source,
+        out: &mut Vec<u8>,
+        rng: &mut SmallRng,
+    ) -> anyhow::Result<bool> {
+        let Some(number) = source.number(rng) else { return Ok(false) };
+        Operation::new(source, rng, number).encode(&self.0, out).map(|_| true)
+    }
+}
+
 /// The values of one operation's placeholders.
 struct Operation<'a> {
     source: &'a Source,

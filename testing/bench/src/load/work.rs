@@ -78,12 +78,15 @@ pub(crate) struct Work {
     pub(crate) keys: u64,
     /// Whether writes are followed by WAITAOF for two copies, and count only when that is answered.
     pub(crate) waits_for_replica: bool,
+    /// Whether a closed loop sends HTTP requests in place of RESP. It then has no pipelines.
+    pub(crate) is_rest: bool,
 }
 
 impl Work {
     /// On [`KEYS`] keys, or as many as values of this size allow.
     pub(crate) const fn new(command: Command, clients: usize, pipeline: usize, value_bytes: usize) -> Self {
-        Self { command, clients, pipeline, value_bytes, keys: 0, waits_for_replica: false }.among(KEYS)
+        Self { command, clients, pipeline, value_bytes, keys: 0, waits_for_replica: false, is_rest: false }
+            .among(KEYS)
     }
 
     /// A template with 32 clients and values of 100 bytes.

@@ -52,7 +52,7 @@ const MEANS: [Mean; 2] = [
     Mean {
         says: "the geometric mean of even, ycsb-a, counters, queues and sessions",
         rows: &["even", "ycsb-a", "counters", "queues", "sessions"],
-        ours: &[Kind::Serve],
+        ours: &[Kind::Serve, Kind::ServeRest],
         peers: &[(Kind::Kvrocks, None), (Kind::Redis, None)],
     },
 ];
@@ -112,6 +112,9 @@ impl Lasting {
         match kind {
             Kind::RedisTrio if self.is_bullmq() => Some("BullMQ does not send WAITAOF"),
             Kind::Postgres if !self.is_bullmq() => Some("it runs only BullMQ"),
+            Kind::ServeRest if self.is_bullmq() || matches!(self, Self::Load | Self::Paced) => {
+                Some("the row has no form for REST")
+            }
             Kind::Kvrocks if self == Self::Cache => Some("it has no maxmemory"),
             _ => None,
         }
@@ -162,7 +165,7 @@ impl Bench<'_> {
         let (peers, ours): (Vec<Kind>, Vec<Kind>) = kinds.into_iter().partition(|kind| kind.is_peer());
         for kind in ours {
             for &peer in &peers {
-                let target = target.filter(|_| peer == Kind::Redis && kind != Kind::Serve);
+                let target = target.filter(|_| peer == Kind::Redis && !kind.is_serve());
                 report.compare(kind.name(), peer.name(), unit, target);
             }
         }
@@ -203,7 +206,9 @@ impl Bench<'_> {
         settle(&pids).await?;
         system.check_durable().await?;
 
-        let work = || Work { waits_for_replica: kind == Kind::RedisTrio, ..row.work(self.settings.keys) };
+        let rest = system.rest().filter(|_| kind == Kind::ServeRest);
+        let (waits_for_replica, is_rest) = (kind == Kind::RedisTrio, rest.is_some());
+        let work = || Work { waits_for_replica, is_rest, ..row.work(self.settings.keys) };
         let (lasting, before) = (self.settings.span.lasting, pids.cpu()?);
         let written_before = disk::written(&self.place.dir);
         let series = match row {
@@ -216,7 +221,7 @@ impl Bench<'_> {
             Lasting::BullMq { batch } => {
                 bullmq::record(&system.url(), Adding::Batches(batch), lasting).await?
             }
-            _ => Load::start(at, work())?.record(lasting).await?,
+            _ => Load::start(rest.unwrap_or(at), work())?.record(lasting).await?,
         };
         let (after, ended) = (pids.cpu(), Instant::now());
         let (Series { whole, intervals }, written) = (series, disk::written(&self.place.dir));

@@ -8,6 +8,7 @@ mod faults;
 mod followers;
 mod lasting;
 mod listings;
+mod lone;
 mod many_keys;
 mod neighbour;
 mod outbox;
@@ -49,6 +50,8 @@ pub(crate) enum Does {
     Lasting(Lasting, Option<Target>),
     /// A database that is only a cache, to a Redis without persistence.
     Caches(Target),
+    /// The processor time of lone and of pipelined commands in `tercet serve`, to that in Redis.
+    Lone,
     /// Workloads of applications and job queue libraries, with targets for each and for their mean.
     Applications(&'static [Kind], [Target; 2]),
     /// Applications with a Redis follower, to without; and the lag of a second Tercet.
@@ -102,6 +105,7 @@ pub(crate) const ROWS: &[Row] = &[
     Row { name: "cost", says: "the log, transaction ids and traffic of tercet serve: idle, standby, jobs and sessions", does: Does::Cost },
     Row { name: "soak", says: "a steady mixed load and faults, in the production setup", does: Does::Soak },
     Row { name: "cache-database", says: "GET and SET in a database that is only a cache, to a Redis that saves nothing", does: Does::Caches(AtLeast(0.8)) },
+    Row { name: "lone", says: "processor time alone and in pipelines, to Redis; workloads ping, get, set, hincrby, queue and script", does: Does::Lone },
     Row { name: "applications", says: "common workloads, 32 clients", does: Does::Applications(&[Kind::Tercet4, Kind::Redis, Kind::RedisTrio], [AtLeast(0.3), AtLeast(0.5)]) },
     Row { name: "archive", says: "the same with an archive, to without", does: Does::Applications(&[Kind::Archiving, Kind::Tercet4], [AtLeast(0.85); 2]) },
     Row { name: "followers", says: "the same with a Redis follower, to without; the lag of a second Tercet", does: Does::Followers(AtLeast(0.85)) },
@@ -165,6 +169,7 @@ impl Row {
         let (starts, measurements) = match &self.does {
             Does::Lasting(..) => (3, 3 * settings.rounds),
             Does::Caches(_) => (3, caches::MEASUREMENTS * settings.rounds),
+            Does::Lone => (2, lone::MEASUREMENTS * settings.rounds),
             Does::Standby(Standby::Rate(_)) => (1, 6 * settings.rounds),
             Does::Scaling(_) => (20 * scaling::SHARDS.len(), scaling::SHARDS.len() * settings.rounds),
             Does::Followers(_) => (8, 1 + 21 * settings.rounds),
@@ -362,6 +367,7 @@ impl Bench<'_> {
             row.does,
             Does::Lasting(..)
                 | Does::Caches(_)
+                | Does::Lone
                 | Does::ManyKeys
                 | Does::Listings(_)
                 | Does::Counts(_)
@@ -375,6 +381,7 @@ impl Bench<'_> {
             Does::Lasting(row, target) => Box::pin(self.lasting(*row, *target, &mut report)).await,
             Does::Caches(target) => Box::pin(self.caches(*target, &mut report)).await,
             Does::Applications(systems, targets) => self.applications(systems, *targets, &mut report).await,
+            Does::Lone => Box::pin(self.lone(&mut report)).await,
             Does::Scaling(target) => self.scaling(*target, &mut report).await,
             Does::Followers(target) => self.followers(*target, &mut report).await,
             Does::ManyKeys => Box::pin(self.many_keys(&mut report)).await,

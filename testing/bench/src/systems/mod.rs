@@ -46,6 +46,8 @@ pub(crate) enum Kind {
     Followed,
     /// `tercet serve` on a PostgreSQL with default settings.
     Serve,
+    /// The same, with clients that use REST.
+    ServeRest,
     /// One Kvrocks that syncs before it answers.
     Kvrocks,
     /// A PostgreSQL like that of [`Self::Serve`], which BullMQ uses directly.
@@ -64,6 +66,7 @@ impl Kind {
             Self::Archiving => "Tercet, archive on",
             Self::Followed => "Tercet, Redis follows",
             Self::Serve => "tercet serve",
+            Self::ServeRest => "tercet serve, REST",
             Self::Kvrocks => "Kvrocks, syncing",
             Self::Postgres => "PostgreSQL alone",
             Self::Redis => "one Redis, appendfsync always",
@@ -74,6 +77,10 @@ impl Kind {
     /// Whether this is one of the systems that Tercet is compared with.
     pub(crate) fn is_peer(self) -> bool {
         matches!(self, Self::Kvrocks | Self::Postgres | Self::Redis | Self::RedisTrio)
+    }
+
+    pub(crate) fn is_serve(self) -> bool {
+        matches!(self, Self::Serve | Self::ServeRest)
     }
 
     /// Returns the reason why [`System::start`] has found no system of this kind.
@@ -97,8 +104,9 @@ pub(crate) struct Installation {
     pub(crate) tercet: Binary,
     /// The directory of PostgreSQL's programs.
     pub(crate) postgres: PathBuf,
-    /// Added to the round trip to Tercet's workers and to Redis's replicas.
+    /// Added to the round trip to Tercet's workers, to the database of `tercet serve` and to Redis's replicas.
     pub(crate) delay: Duration,
+    pub(crate) kvrocks_threads: u16,
     /// Whether every store must run with the library that slows its syncs down.
     pub(crate) has_slow_syncs: bool,
     /// Whether Tercet gets longer deadlines than by default.
@@ -125,7 +133,7 @@ impl System {
                 Some(Self::Tercet(Tercet::archiving(place, 4, &[]).await?.delayed(place).await?))
             }
             Kind::Followed => Box::pin(Tercet::followed(place, 4)).await?.map(Self::Tercet),
-            Kind::Serve => Some(Self::Single(Single::serve(place).await?)),
+            Kind::Serve | Kind::ServeRest => Some(Self::Single(Single::serve(place).await?)),
             Kind::Kvrocks => Single::kvrocks(place).await?.map(Self::Single),
             Kind::Postgres => Some(Self::Single(Single::postgres(place).await?)),
             Kind::Redis => Redis::start(place, 0)?.map(Self::Redis),
@@ -139,6 +147,11 @@ impl System {
             Self::Redis(redis) => redis.resp(),
             Self::Single(single) => single.at,
         }
+    }
+
+    /// The address of the REST gateway of `tercet serve`.
+    pub(crate) fn rest(&self) -> Option<SocketAddr> {
+        if let Self::Single(single) = self { single.rest } else { None }
     }
 
     /// The URL for a client library.

@@ -12,11 +12,11 @@ use tercet_harness::tools::is_installed;
 use tercet_harness::wait::until;
 use tokio::process::{Child, Command};
 
-use super::Installation;
 use super::command::{command, end};
 use super::durable::refusal;
 use super::postgres::Postgres;
 use super::usage::Pids;
+use super::{Installation, delay};
 
 pub(crate) const KVROCKS: &str = "kvrocks";
 /// The settings with which Kvrocks syncs its log before it answers a write.
@@ -29,6 +29,8 @@ const POLL: Duration = Duration::from_millis(50);
 pub(crate) struct Single {
     /// The address for clients. That of a plain PostgreSQL does not speak RESP.
     pub(crate) at: SocketAddr,
+    /// The address of the REST gateway, which only Tercet has.
+    pub(super) rest: Option<SocketAddr>,
     pub(super) url: String,
     /// The process that speaks RESP, with the directory of its files.
     server: Option<(Child, tempfile::TempDir)>,
@@ -41,7 +43,14 @@ impl Single {
     pub(super) async fn postgres(place: &Installation) -> anyhow::Result<Self> {
         let postgres = Postgres::ordinary(place).await?;
         let url = postgres.create_database().await?;
-        Ok(Self { at: postgres.at, url, server: None, postgres: Some(postgres), is_filled: false })
+        Ok(Self {
+            at: postgres.at,
+            rest: None,
+            url,
+            server: None,
+            postgres: Some(postgres),
+            is_filled: false,
+        })
     }
 
     pub(crate) async fn serve(place: &Installation) -> anyhow::Result<Self> {
@@ -50,7 +59,8 @@ impl Single {
 
     pub(crate) async fn serve_with(place: &Installation, flags: &[&str]) -> anyhow::Result<Self> {
         let postgres = Postgres::ordinary(place).await?;
-        let url = postgres.create_database().await?;
+        let distant = delay::proxy(postgres.at, place.delay)?;
+        let url = postgres.create_database().await?.replace(&postgres.at.to_string(), &distant.to_string());
         Self::serve_at(place, &url, flags, Some(postgres)).await
     }
 
@@ -61,11 +71,11 @@ impl Single {
         flags: &[&str],
         postgres: Option<Postgres>,
     ) -> anyhow::Result<Self> {
-        let (mut serve, at) = (command(place.tercet.path()), free_port()?);
-        serve.args(["serve", "--rest=127.0.0.1:0", &format!("--resp={at}")]).args(flags);
+        let (mut serve, at, rest) = (command(place.tercet.path()), free_port()?, free_port()?);
+        serve.args(["serve", &format!("--rest={rest}"), &format!("--resp={at}")]).args(flags);
         serve.env("DATABASE_URL", url);
         serve.args(place.has_long_deadlines.then_some("--slow-timeout=30s"));
-        Self::launch(serve, at, tempfile::tempdir_in(&place.dir)?, postgres).await
+        Self::launch(serve, (at, Some(rest)), tempfile::tempdir_in(&place.dir)?, postgres).await
     }
 
     /// Returns `None` if Kvrocks is not installed.
@@ -75,23 +85,24 @@ impl Single {
         }
         let (mut kvrocks, at, dir) = (command(KVROCKS), free_port()?, tempfile::tempdir_in(&place.dir)?);
         kvrocks.args(["--bind", "127.0.0.1", "--port", &at.port().to_string(), "--dir"]).arg(dir.path());
+        kvrocks.args(["--workers", &place.kvrocks_threads.to_string()]);
         for [name, value] in KVROCKS_DURABLE {
             kvrocks.args([&format!("--{name}"), value]);
         }
-        Self::launch(kvrocks, at, dir, None).await.map(Some)
+        Self::launch(kvrocks, (at, None), dir, None).await.map(Some)
     }
 
     /// Starts a server, and waits until it answers a read.
     async fn launch(
         mut server: Command,
-        at: SocketAddr,
+        (at, rest): (SocketAddr, Option<SocketAddr>),
         dir: tempfile::TempDir,
         postgres: Option<Postgres>,
     ) -> anyhow::Result<Self> {
         let log = dir.path().join("output");
         let file = std::fs::File::create(&log)?;
         let server = Some((server.stdout(file.try_clone()?).stderr(file).spawn()?, dir));
-        let single = Self { at, url: format!("redis://{at}"), server, postgres, is_filled: false };
+        let single = Self { at, rest, url: format!("redis://{at}"), server, postgres, is_filled: false };
         let answers = async || match Peer::tcp(at)?.call(&["EXISTS", "key"])? {
             Reply::Error(error) => bail!(error),
             _ => Ok(()),
