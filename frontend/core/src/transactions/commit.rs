@@ -96,8 +96,10 @@ pub(super) struct Author {
     pub(super) is_absent: bool,
     /// See [`super::caller::Caller::needs_ballots`].
     pub(super) needs_ballots: bool,
-    /// Whether it is a squashed pipeline, whose commit never waits with its locks held. See [`super::Lock::optional`].
+    /// Whether it runs squashed commands, whose commit never waits with its locks held. See [`super::Lock::optional`].
     pub(super) is_squashed: bool,
+    /// See [`Order::further_clients`].
+    pub(super) further_clients: usize,
 }
 
 /// The part of a commit that is checked and encoded.
@@ -237,7 +239,7 @@ impl Stager {
         cores: &mut impl Cores,
         author: Author,
         changes: Vec<KeyChange>,
-        Order { follows_write, is_lone, unplaced, .. }: Order,
+        Order { follows_write, is_lone, further_clients, unplaced, .. }: Order,
         log: &Log,
         has_tap: bool,
     ) -> Commit {
@@ -257,6 +259,7 @@ impl Stager {
         let (prepared, rest) = (Prepared { staged, tapped, records, ..Prepared::default() }, changes.into());
         // Once it is in the log, a transaction can no longer be reported as not applied.
         let error = if is_direct { None } else { log.refusal(cores).map(Into::into) };
+        let author = Author { further_clients, ..author };
         Commit { author, rest, is_direct, _unplaced: unplaced, prepared, error, ..Commit::default() }
     }
 

@@ -213,12 +213,17 @@ impl Transactions {
 
     /// Adds the changes to the log and releases the locks. The next transactions may build on them
     /// at once, because a batch counts only together with all before it.
-    fn log_commit(&mut self, Author { id, wall, needs_ballots, .. }: Author, prepared: Prepared) {
+    fn log_commit(
+        &mut self,
+        Author { id, wall, needs_ballots, further_clients, .. }: Author,
+        prepared: Prepared,
+    ) {
         let Prepared { staged, tapped, records, named_rows, weight, roots } = prepared;
         if !self.tap.has_room_for(&tapped) {
             self.close_batch(false);
         }
         self.tap_changes(self.log.complete_after(), self.log.open_position(), tapped, wall);
+        self.log.add_clients(further_clients);
         let position = self.append(&records, weight + staged.len() * size_of::<Row>());
         self.checkpoints
             .keep(named_rows, roots.into_iter().filter(|_| !mutants::on(Mutant::LoggedRootUnpinned)));

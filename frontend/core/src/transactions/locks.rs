@@ -383,7 +383,7 @@ impl Locks {
         None
     }
 
-    /// Locks optional keys of a squashed pipeline in order, up to the first one that is locked, expired or not in
+    /// Locks optional keys of squashed commands in order, up to the first one that is locked, expired or not in
     /// memory. The transaction holds all its other keys already. The commands whose keys are left out run later. The
     /// rules: `docs/protocol/transactions.md#pipelines`.
     pub(super) fn lock_optional(
@@ -430,7 +430,15 @@ impl Locks {
         let is_independent = matches!(keys[..], [only] if entries[only].steps.named_in().is_none());
         let is_absent = is_independent && entries[keys[0]].is_absent();
         let (needs_ballots, is_squashed) = (caller.needs_ballots(), optional.is_some());
-        Some(Author { id, wall: view.wall(), is_independent, is_absent, needs_ballots, is_squashed })
+        Some(Author {
+            id,
+            wall: view.wall(),
+            is_independent,
+            is_absent,
+            needs_ballots,
+            is_squashed,
+            further_clients: 0,
+        })
     }
 
     /// Keeps a commit that has to wait for its puts, or for the next turn if it `is_sliced`.

@@ -58,6 +58,8 @@ pub(super) struct Log {
     head_put: Put,
     /// When the open batch got its first records, and the encoded records. `None` while no transaction waits for it.
     open: Option<(Duration, Vec<u8>)>,
+    /// The sum of [`super::Order::further_clients`] in the open batch.
+    further_clients: usize,
     /// The slot of the open batch.
     slot: Slot,
     /// See [`super::Transactions::take_log_wait`]. No decision depends on it.
@@ -70,7 +72,7 @@ pub(super) struct Log {
     distance: Option<Distance>,
     /// When the last batch became durable. From then on, the next batch waits for up to [`LINGER`].
     durable_at: Duration,
-    /// The number of transactions at which the open batch stops waiting: most of those that were last answered.
+    /// The number of clients at which the open batch stops waiting: most of those that were last answered.
     expected: usize,
     /// The last batch that is on a quorum together with all before it.
     durable: BatchNumber,
@@ -89,6 +91,8 @@ struct Batch {
     put: Put,
     /// When the batch got its first records, if it has any.
     opened_at: Option<Duration>,
+    /// The sum of [`super::Order::further_clients`] in the batch.
+    further_clients: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
@@ -193,6 +197,16 @@ impl Log {
         self.longest_wait.take()
     }
 
+    /// Records that the transaction which is appended next has this many clients beside its first.
+    pub(super) fn add_clients(&mut self, further: usize) {
+        self.further_clients += further;
+    }
+
+    /// Returns by how many the clients that wait for the log outnumber their transactions.
+    pub(super) fn further_clients(&self) -> usize {
+        self.further_clients + self.closed.iter().map(|batch| batch.further_clients).sum::<usize>()
+    }
+
     /// Adds records to the open batch, where they become durable together. Returns that batch's position, and whether
     /// they have filled and closed it.
     pub(super) fn append(&mut self, records: &[u8], tap: &mut Tap, clock: &Clock) -> (Position, bool) {
@@ -208,7 +222,14 @@ impl Log {
         let (position, (opened_at, bytes)) = (self.open_position(), self.open.take().unzip());
         let (mut bytes, time) = (bytes.unwrap_or_default(), tap.close_batch(position, clock.time_of_day()));
         record::encode_batch(position, self.slot.segment, ends_segment, time, &mut bytes);
-        self.closed.push_back(Batch { slot: self.slot, bytes: bytes.into(), put: Put::Due, opened_at });
+        let further_clients = std::mem::take(&mut self.further_clients);
+        self.closed.push_back(Batch {
+            slot: self.slot,
+            bytes: bytes.into(),
+            put: Put::Due,
+            opened_at,
+            further_clients,
+        });
         self.head.slots_used = self.head.slots_used.max(self.slot.index + 1);
         self.slot = self.slot.next(ends_segment);
         self.closed_at = clock.now();
@@ -225,7 +246,7 @@ impl Log {
         self.open.as_ref()?;
         let gap = self.distance.and_then(|distance| distance.gap_behind(self.closed.len()));
         match self.closed.len() {
-            0 if waiting >= self.expected => Some(now),
+            0 if waiting + self.further_clients >= self.expected => Some(now),
             0 => Some(self.durable_at + LINGER),
             1..IN_FLIGHT_MAX => Some(self.closed_at + gap.unwrap_or(BATCH_INTERVAL)),
             _ => None,
@@ -272,11 +293,12 @@ impl Log {
         if mutants::on(Mutant::BatchPastGap) && self.closed[nth].put == Put::Stored {
             self.closed.range_mut(..nth).for_each(|batch| batch.put = Put::Stored);
         }
+        let clients = waiting + self.further_clients();
         while let Some(batch) = self.closed.pop_front_if(|batch| batch.put == Put::Stored) {
             self.longest_wait = self.longest_wait.max(batch.opened_at.map(|at| now.saturating_sub(at)));
             self.durable += 1;
             self.durable_at = now;
-            self.expected = waiting * 3 / 4;
+            self.expected = clients * 3 / 4;
         }
     }
 
@@ -364,6 +386,22 @@ mod tests {
         log.batch_written(1, Some(Written::default()), 4, millis(2));
         let due = [2, 3].map(|waiting| log.batch_due_at(waiting, millis(2)));
         assert_eq!(due, [Some(millis(2) + LINGER), Some(millis(2))]);
+    }
+
+    #[test]
+    fn a_shared_transaction_counts_for_each_of_its_clients() {
+        let mut log = log_with(1);
+        let share = |log: &mut Log, further| {
+            log.add_clients(further);
+            log.append(b"a", &mut Tap::default(), &clock_at(1));
+        };
+        share(&mut log, 2);
+        log.batch_written(1, Some(Written::default()), 6, millis(2));
+        assert_eq!(log.batch_due_at(1, millis(2)), Some(millis(2) + LINGER));
+        share(&mut log, 2);
+        assert_eq!(log.batch_due_at(2, millis(2)), Some(millis(2)));
+        log.close_batch(false, &mut Tap::default(), &clock_at(2));
+        assert_eq!(log.further_clients(), 4);
     }
 
     #[test]

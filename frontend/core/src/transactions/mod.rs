@@ -202,6 +202,8 @@ pub struct Order {
     pub follows_write: bool,
     /// Whether its command is in no pipeline, so that no other command waits while it bypasses the log.
     pub is_lone: bool,
+    /// The number of clients beside the first whose commands share the commit.
+    pub further_clients: usize,
     /// Dropped once no later commit can overtake it, because it is in the log or has ended.
     pub unplaced: Option<Box<dyn Send>>,
 }
@@ -212,7 +214,7 @@ pub struct Lock {
     pub id: TransactionId,
     /// Without duplicates, and without keys that the transaction holds already.
     pub keys: Vec<Key>,
-    /// Set for a squashed pipeline. Once it has `keys`, it also gets these, up to the first that is not free
+    /// Set for squashed commands. Once it has `keys`, it also gets these, up to the first that is not free
     /// and in memory. Its commit never waits with its locks held: it enters the log, or is refused at once.
     pub optional: Option<Vec<Key>>,
     /// What the transaction needs to know of these keys.
@@ -483,9 +485,9 @@ impl Transactions {
             && self.barriers.is_idle()
     }
 
-    /// Roughly the number of transactions that have not been answered.
+    /// Roughly the number of transactions that have not been answered. One that clients share counts for each of them.
     pub fn in_flight(&self) -> usize {
-        self.locks.len() + self.answers.len() + self.barriers.len()
+        self.locks.len() + self.answers.len() + self.log.further_clients() + self.barriers.len()
     }
 
     /// Whether the previous frontend's log has been taken over, so that clients may be served.

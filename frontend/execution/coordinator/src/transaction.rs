@@ -365,8 +365,13 @@ impl Transaction {
             responder.may_take_effect();
         }
         let (unplaced, placed) = (!written.is_empty()).then(oneshot::channel).unzip();
-        let order =
-            Order { is_announced, follows_write, is_lone, unplaced: unplaced.map(|it| Box::new(it) as _) };
+        let order = Order {
+            is_announced,
+            follows_write,
+            is_lone,
+            further_clients: writes.len().saturating_sub(1),
+            unplaced: unplaced.map(|it| Box::new(it) as _),
+        };
         locks.commit(written, order, Box::new(|outcome| responder.respond(outcome)));
         Commit { told, placed, early: None, bytes }
     }

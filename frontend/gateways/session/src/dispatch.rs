@@ -48,6 +48,10 @@ use super::stats::CommandResult;
 /// The size of a command's arguments, in bytes, above which it runs on a thread of its own.
 const INLINE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
+/// The number of other commands in flight from which a lone write is left to share a transaction. With fewer, it seldom
+/// finds company, and the detour costs more than it saves.
+const SHARING_COMMANDS_MIN: usize = 8;
+
 /// The memory for each key of a blocked command beside its word, in bytes: its places in the call, in the waiting
 /// client and in the key's line. A reader of streams also keeps the key with its position.
 const BLOCKED_KEY_BYTES: usize = 144;
@@ -440,11 +444,10 @@ impl Dispatcher {
             .and_then(|share| trace::Command::sample(share, entry.name, None));
         let may_squash = is_squashable(entry) && self.turns.is_cheap() && traced.is_none();
         let may_gather = may_squash && (behind > 0 || self.session.sequence.has_gathered());
-        // The only client that has a command in flight would wait for company in vain.
         let may_share = may_squash
             && !self.session.sequence.is_pipelined
             && handle.is_none()
-            && self.gateway.budgets.in_flight() > 1;
+            && self.gateway.budgets.in_flight() > SHARING_COMMANDS_MIN;
         if !may_gather && !entry.is(Property::SetsReplyMode) {
             self.session.sequence.start_gathered();
         }

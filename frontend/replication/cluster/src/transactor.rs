@@ -374,7 +374,13 @@ impl Transactor {
             tokio::select! {
                 biased;
                 _ = inbox.recv_many(&mut events, TURN_EVENTS_MAX) => {}
-                () = self.turn_due.notified() => self.cores.load.await_other_clients(&mut was_alone).await,
+                () = self.turn_due.notified() => {
+                    self.cores.load.await_other_clients(&mut was_alone).await;
+                    if !was_alone {
+                        // The lone writes that have just been read are executed by a task of their own, which comes next.
+                        tokio::task::yield_now().await;
+                    }
+                }
                 () = &mut timer, if due.is_some() => {}
             }
         }

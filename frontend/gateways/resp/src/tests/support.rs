@@ -127,12 +127,12 @@ impl TestServer {
         TestClient { stream, task: tokio::spawn(connection.with_turn_max(self.turn_max).run()) }
     }
 
-    /// Keeps another client's command in flight until the result is dropped, so that lone writes expect company.
+    /// Keeps another client's commands in flight until the result is dropped, so that lone writes expect company.
     pub(super) async fn keep_busy(&self) -> impl Sized + use<> {
         let key = Key::new(Database::ZERO, "kept-busy").expect("this key is valid");
         let held = self.gateway.coordinator.begin(vec![key]).await.expect("the key is free");
         let (mut client, submitted) = (self.connect(), self.engine.submitted());
-        client.send("INCR kept-busy\r\n").await;
+        client.send("INCR kept-busy\r\n".repeat(8)).await;
         self.engine.until_submitted(submitted + 1).await;
         (held, client)
     }
