@@ -38,6 +38,8 @@ use super::{Session, limit};
 /// The greatest weight, in bytes, of a batch that shares its connection. A larger one would delay those behind it. Behind a
 /// statement that waits for a lock, it could also fill the server's socket until the kernel gives the connection up.
 const SHARING_BYTES_MAX: usize = 16 * 1024;
+/// About the weight, in bytes, of a promise or a flush.
+const PARTITION_BYTES: usize = 100;
 
 /// A part of a statement that commits: a statement with parameters of its own, from `$1` on.
 pub(super) struct Part {
@@ -282,6 +284,7 @@ async fn run(session: &Session, batch: &CommitBatch) -> Result<CommitOutcome, St
     let raised = raises.then(|| PartitionColumns::new(&batch.promises, &batch.flushes)).transpose()?;
     let sql = commit_statement(rows.len() > 0, !redo.is_empty(), raises);
     let bytes: usize = batch.rows.iter().map(|write| write.row.weight()).sum();
+    let bytes = bytes + PARTITION_BYTES * (batch.promises.len() + batch.flushes.len());
     let (client, statement) = match bytes <= SHARING_BYTES_MAX {
         true => session.writers.prepare(session.writers.share().await?, sql).await?,
         false => session.writers.prepared(sql).await?,

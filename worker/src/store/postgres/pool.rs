@@ -174,6 +174,10 @@ impl Drop for Disposable {
     }
 }
 
+fn none_free() -> StoreError {
+    StoreError::Timeout("no connection was free".to_owned())
+}
+
 /// A bounded pool of connections of one role.
 pub(super) struct Connections {
     pool: Pool,
@@ -238,7 +242,7 @@ impl Connections {
         // This also bounds the wait for a free connection, and the test of an idle one.
         let client = tokio::time::timeout(self.timeout, pin!(self.acquire()))
             .await
-            .unwrap_or_else(|_| Err(StoreError::Timeout("no connection was free".to_owned())));
+            .unwrap_or_else(|_| Err(none_free()));
         self.metrics.pool_wait.record(started.elapsed());
         match &client {
             Err(StoreError::Refused(reason)) => self.lost.lose(reason),
@@ -253,14 +257,16 @@ impl Connections {
 
     /// Takes a connection like [`Self::get`]. But if all are in use, it does not wait for one that another caller of this
     /// function has: the two share it, and their statements follow each other without a round trip in between.
+    ///
+    /// Nothing is shared while the server refuses connections, since callers and the sibling then need idle ones.
     pub(super) async fn share(&self) -> Result<Shared, StoreError> {
         let status = self.pool.status();
-        let sibling_waits = self.is_scarce() && self.sibling.status().size == 0;
         let mut _turn = None;
-        if self.is_sole && (sibling_waits || status.available == 0 && status.size == status.max_size) {
-            _turn = Some(self.joining.lock().await);
+        if self.is_sole && status.available == 0 && status.size == status.max_size && !self.is_scarce() {
+            _turn =
+                Some(tokio::time::timeout(self.timeout, self.joining.lock()).await.map_err(|_| none_free())?);
             self.lost.check()?;
-            if let Some(shared) = self.joinable.lock().join(sibling_waits || self.pool.status().waiting > 0) {
+            if let Some(shared) = self.joinable.lock().join(self.pool.status().waiting > 0) {
                 return Ok(shared);
             }
         }
