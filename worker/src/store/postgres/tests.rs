@@ -183,6 +183,14 @@ async fn opened(database: &str) -> PostgresStore {
     store
 }
 
+/// Keeps the background work of a store that has just been opened from ever beginning, except that which holds the lock.
+fn without_upkeep(store: PostgresStore) -> PostgresStore {
+    store.opened.read().as_ref().unwrap().maintenance.abort();
+    let session = store.session().unwrap();
+    tokio::spawn(async move { super::fence::keep_lock(&session).await });
+    store
+}
+
 async fn put(store: &PostgresStore, row: Row) {
     let outcome = store.commit(batch([row])).await;
     let CommitOutcome::Committed { rows, .. } = outcome else { panic!("{outcome:?}") };

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use parking_lot::{Condvar, Mutex};
 use tercet_commands::{Call, Entry, Reply};
 use tercet_common::pages::{MemorySource, Pager, Source};
@@ -82,11 +83,12 @@ async fn a_pipelined_command_does_not_wait_long_for_the_pages_of_a_later_one() {
     *gate.is_closed.lock() = true;
     let calls = [&quick, &slow].map(|list| sum(list, &[5]));
     let mut replies = squash(&mut Sequence::default(), &coordinator, calls).into_iter();
-    // The clock has stood still, so that a slow machine could not cut the rehearsal short.
+    let (mut first, second) = (replies.next().unwrap(), replies.next().unwrap());
+    // The clock stands still so far, so that a slow machine can neither cut the rehearsal short nor end the first one's wait.
+    timeout(HANG, gate.reads.subscribe().wait_for(|reads| *reads > 0)).await.unwrap().unwrap();
+    assert_eq!((&mut first).now_or_never(), None, "the second command was rehearsed");
     tokio::time::resume();
-    let (first, second) = (replies.next().unwrap(), replies.next().unwrap());
     assert_eq!(timeout(HANG / 2, first).await, Ok(Ok(Reply::Integer(5))));
-    assert!(*gate.reads.borrow() > 0, "the second command was rehearsed");
     *gate.is_closed.lock() = false;
     gate.opened.notify_all();
     assert_eq!(second.await, Ok(Reply::Integer(5)));

@@ -67,7 +67,7 @@ async fn no_write_runs_again_after_a_later_effect() {
 
 #[tokio::test(start_paused = true)]
 async fn lone_writes_that_share_a_transaction_each_have_their_receipt() {
-    let server = TestServer::new();
+    let server = TestServer::with_endless_turns();
     let _busy = server.keep_busy().await;
     let input = "INCR n\r\n";
     let mut handovers = [(); 4].map(|()| Handover { input: input.into(), ..Handover::default() });

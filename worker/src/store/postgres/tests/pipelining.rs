@@ -12,7 +12,7 @@ fn commits(store: &PostgresStore) -> impl Future<Output = Vec<CommitOutcome>> {
 
 #[tokio::test]
 async fn commits_and_reads_go_on_together_on_the_one_connection_that_is_left() {
-    let store = opened_as_guest(&database().await.0).await;
+    let store = without_upkeep(opened_as_guest(&database().await.0).await);
     let session = store.session().unwrap();
     let (writers, readers) = (&session.writers, &session.readers);
     let _taken = [writers.get().await, writers.get().await, readers.get().await].map(Result::unwrap);
@@ -25,7 +25,7 @@ async fn commits_and_reads_go_on_together_on_the_one_connection_that_is_left() {
 
 #[tokio::test]
 async fn steady_reads_give_a_connection_back_to_a_call_that_needs_its_own() {
-    let store = opened_as_guest(&database().await.0).await;
+    let store = without_upkeep(opened_as_guest(&database().await.0).await);
     let session = store.session().unwrap();
     let readers = &session.readers;
     let mut reads = Vec::from_iter([readers.share().await, readers.share().await].map(Result::unwrap));
@@ -42,7 +42,7 @@ async fn steady_reads_give_a_connection_back_to_a_call_that_needs_its_own() {
 
 #[tokio::test]
 async fn no_call_joins_a_connection_that_is_discarded() {
-    let store = opened_as_guest(&database().await.0).await;
+    let store = without_upkeep(opened_as_guest(&database().await.0).await);
     let session = store.session().unwrap();
     let readers = &session.readers;
     let _taken = readers.get().await.unwrap();
@@ -59,8 +59,15 @@ async fn no_call_joins_a_connection_that_is_discarded() {
 #[tokio::test]
 async fn commits_that_queue_behind_a_locked_table_abort_and_the_store_stays_open() {
     let (database, admin) = database().await;
-    let statement_timeout = Duration::from_millis(700);
-    let store = open_with(&Config { statement_timeout, ..config(&database) }).await.unwrap();
+    // Creating the tables is slow, so it happens before the short timeout is set.
+    opened_as_guest(&database).await.close().await;
+    let config = Config { statement_timeout: Duration::from_secs(1), ..config(&database) };
+    let store = std::sync::OnceLock::new();
+    until("the store opens", async || {
+        open_with(&config).await.is_ok_and(|it| store.set(without_upkeep(it)).is_ok())
+    })
+    .await;
+    let store = store.into_inner().unwrap();
     let session = store.session().unwrap();
     let writers = &session.writers;
     let _taken = [writers.get().await, writers.get().await].map(Result::unwrap);

@@ -80,7 +80,7 @@ async fn a_small_store_gives_exactly_its_live_keys_wherever_they_are() {
 async fn a_sample_weighs_all_partitions_alike_and_misses_no_large_key() {
     const BLOCKS_MAX: u32 = 64;
     let (database, _admin) = migrated_database().await;
-    let store = opened(&database).await;
+    let store = without_upkeep(opened(&database).await);
     let value = "v".repeat(500);
     let spread = (0..6_000).map(|n| row(&format!("spread:{n}"), 1, &value));
     let tagged = (0..2_000).map(|n| row(&format!("{{queue}}:{n}"), 1, &value));
