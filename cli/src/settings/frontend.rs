@@ -314,6 +314,7 @@ mod tests {
                 "pools",
                 "memory",
                 "copy_page_keys_max",
+                "sharing_commands_min",
                 "has_one_database",
                 "command_template",
                 "is_snapshot_dir_private",

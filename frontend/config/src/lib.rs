@@ -364,6 +364,10 @@ settings! {
 
         /// The most keys that a copy for a second site locks at once. It is no setting: only simulations change it.
         pub copy_page_keys_max: usize = 1_024,
+
+        /// The number of other commands in flight from which a lone write is left to share a transaction. With fewer, it
+        /// seldom finds company, and the detour costs more than it saves. It is no setting either.
+        pub sharing_commands_min: usize = 8,
     }
 }
 

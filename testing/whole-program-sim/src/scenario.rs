@@ -523,6 +523,8 @@ impl Scenario {
             name: Some(self.name(machine)),
             cluster_secret: Some(Secret::new(CLUSTER_SECRET)),
             protected_mode: false,
+            // There are too few clients for the default.
+            sharing_commands_min: if machine.is_multiple_of(2) { 0 } else { defaults.sharing_commands_min },
             memory: if self.clients.read_large_values {
                 large::memory_limits()
             } else {

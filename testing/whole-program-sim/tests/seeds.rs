@@ -96,15 +96,16 @@ fn long_the_mutant_time_goes_back_is_caught() {
 #[cfg(debug_assertions)] // Optimized builds have no trace events.
 #[ignore = "slow: runs the whole program under a seed"]
 fn pipelines_and_lone_writes_are_squashed() {
-    let squashes = |seed: u32| {
+    let mut unseen =
+        vec!["commands share a transaction", "commands share a read", "lone writes share a transaction"];
+    // Some seeds allow only one command of a connection at a time, and which ones do changes with the scenarios.
+    let sees_the_rest = |seed: u32| {
         let (trace, _) =
             simulate(&["--trace", &seed.to_string(), "--without-faults", "--log", "tercet_runner=trace"]);
-        ["commands share a transaction", "commands share a read", "lone writes share a transaction"]
-            .iter()
-            .all(|event| trace.contains(event))
+        unseen.retain(|event| !trace.contains(event));
+        unseen.is_empty()
     };
-    // Some seeds allow only one command of a connection at a time, and which ones do changes with the scenarios.
-    assert!((1..=8).any(squashes));
+    assert!((1..=8).any(sees_the_rest), "{unseen:?}");
 }
 
 #[test]

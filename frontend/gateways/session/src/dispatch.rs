@@ -48,10 +48,6 @@ use super::stats::CommandResult;
 /// The size of a command's arguments, in bytes, above which it runs on a thread of its own.
 const INLINE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// The number of other commands in flight from which a lone write is left to share a transaction. With fewer, it seldom
-/// finds company, and the detour costs more than it saves.
-const SHARING_COMMANDS_MIN: usize = 8;
-
 /// The memory for each key of a blocked command beside its word, in bytes: its places in the call, in the waiting
 /// client and in the key's line. A reader of streams also keeps the key with its position.
 const BLOCKED_KEY_BYTES: usize = 144;
@@ -447,7 +443,7 @@ impl Dispatcher {
         let may_share = may_squash
             && !self.session.sequence.is_pipelined
             && handle.is_none()
-            && self.gateway.budgets.in_flight() > SHARING_COMMANDS_MIN;
+            && self.gateway.budgets.in_flight() > self.gateway.config.sharing_commands_min;
         if !may_gather && !entry.is(Property::SetsReplyMode) {
             self.session.sequence.start_gathered();
         }

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::connection::{Connection, Reply, spawn_with_timeout};
@@ -191,6 +192,22 @@ impl Session {
         replies
     }
 
+    /// Sends the requests at the same moment, the first on this connection and each other on a new one, so that they come
+    /// alone and may share a transaction. Returns the replies of those that have got a connection.
+    async fn exchange_side_by_side(
+        &mut self,
+        run: &Arc<Run>,
+        frontend: usize,
+        requests: &[Request],
+    ) -> Vec<Reply> {
+        let mut others =
+            join_all(requests[1..].iter().map(|_| Self::open(run, frontend, self.database))).await;
+        let sessions = std::iter::once(self).chain(others.iter_mut().flatten());
+        let exchanges =
+            sessions.zip(requests.chunks(1)).map(|(session, request)| session.exchange(run, request));
+        join_all(exchanges).await.into_iter().flatten().collect()
+    }
+
     fn record(&self, steps: &[KeyCommand]) -> Command {
         Command::Steps { database: self.database, steps: steps.to_vec(), connection: None }
     }
@@ -285,7 +302,10 @@ pub(super) async fn work(run: Arc<Run>, groups: Range<usize>, role: Role) {
                 Some(session) => session,
                 None => Session::open(&shared, frontend, database).await?,
             };
-            let replies = session.exchange(&shared, &requests).await;
+            let replies = match requests.iter().all(|request| request.form == Form::Plain) && chance(0.4) {
+                true => session.exchange_side_by_side(&shared, frontend, &requests).await,
+                false => session.exchange(&shared, &requests).await,
+            };
             let moves =
                 requests.iter().zip(&replies).filter_map(|(it, reply)| Some((it.group, reply.moved_to()?)));
             Some((session, moves.collect::<Vec<_>>()))
