@@ -120,8 +120,8 @@ pub(crate) struct Args {
     /// Add this to every sync of every store, as on a cloud's block storage. It needs a C compiler
     #[arg(long, value_name = "MS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=1000))]
     pub(crate) sync_ms: u64,
-    /// The threads of Kvrocks. Each waits for its own write's sync, so it does best with many
-    #[arg(long, value_name = "N", default_value_t = 128, value_parser = clap::value_parser!(u16).range(1..=256))]
+    /// The threads of Kvrocks. Each waits for its own write's sync, so it does best with about one for each client
+    #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=256))]
     pub(crate) kvrocks_threads: u16,
     /// Give Tercet deadlines of 10 to 30 s, for a disk that pauses. The pauses then show as latency
     #[arg(long)]
