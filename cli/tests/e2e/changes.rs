@@ -54,9 +54,10 @@ impl Mirror {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: kills parts, and waits for their return"]
 async fn a_feed_has_a_value_that_lies_in_a_body_and_is_not_cached() {
-    let (cluster, mut mirror, value) = (alone().await, Mirror::default(), "v".repeat(40_000));
+    // In a shared cluster, WAIT might wait for the repairs after an earlier test's faults.
+    let (cluster, mut mirror, value) = (Cluster::start(&[]).await, Mirror::default(), "v".repeat(40_000));
+    cluster.wait_until_whole().await;
     let mut client = cluster.client().await;
-    client.command("FLUSHALL").await;
     mirror.connect(&cluster).await;
     mirror.follow_until(json!({})).await;
     mirror.response = None;
@@ -65,7 +66,6 @@ async fn a_feed_has_a_value_that_lies_in_a_body_and_is_not_cached() {
     cluster.crash_frontend().await;
     mirror.connect(&cluster).await;
     mirror.follow_until(json!({"feed:large": value})).await;
-    cluster.client().await.command("FLUSHALL").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -127,8 +127,10 @@ async fn a_limit_saves_and_a_password_are_set_while_it_runs() {
     let mut client = log_in(standby, &rest).await;
     assert_eq!(info(&mut client, "maxmemory").await, 5 * MIB);
     fill(&mut client, "later").await;
-    until_size(&mut client, "the successor evicts", |size| size <= 5 * MIB).await;
-    assert!(info(&mut client, "evicted_keys").await > 0);
+    // Until its first count, the successor knows only the size of the writes since the takeover.
+    let evicts = async || (info(&mut client, "evicted_keys").await > 0).then_some(());
+    eventually("the successor evicts", evicts).await;
+    until_size(&mut client, "the successor meets the limit", |size| size <= 5 * MIB).await;
 
     cluster.node("stop", "frontend2").await;
     cluster.node("start", "frontend").await;

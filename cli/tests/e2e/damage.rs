@@ -22,24 +22,33 @@ async fn wait_for_damaged(cluster: &Cluster, count: usize) {
 #[ignore = "slow: starts a cluster of its own"]
 async fn a_damaged_key_is_named_and_harms_no_other() {
     let (cluster, dir) = (Cluster::start_single_threaded(&["--workers=3"]).await, directory());
+    cluster.wait_until_whole().await;
     let mut client = cluster.client().await;
     let fields: String = (0..1_000).map(|n| format!(" {n:040} v")).collect();
     for key in DAMAGED.iter().chain(&["intact"]) {
         let written = client.command(&format!("HSETEX {key} EX 9000 FIELDS 1000{fields}")).await;
         assert_eq!(written, Reply::Integer(1));
     }
-    client.command("WAIT 2 0").await;
+    assert_eq!(client.command("WAIT 2 0").await, Reply::Integer(2));
     for worker in WORKERS {
         let sql = cluster.sql(worker).await;
         let is_applied =
             async || sql.query("SELECT FROM tercet.redo", &[]).await.unwrap().is_empty().then_some(());
         eventually("the rows are in the table", is_applied).await;
-        sql.batch_execute(DAMAGE).await.unwrap();
     }
-    for action in ["kill", "start"] {
-        for part in ["frontend"].iter().chain(&WORKERS) {
-            cluster.node(action, part).await;
+    // All of these have the rows in their caches.
+    let parts = || ["frontend"].into_iter().chain(WORKERS);
+    for part in parts() {
+        cluster.node("kill", part).await;
+    }
+    for worker in WORKERS {
+        let sql = cluster.sql(worker).await;
+        for statement in DAMAGE.split(';') {
+            assert_ne!(sql.execute(statement, &[]).await.unwrap(), 0, "{worker}: {statement}");
         }
+    }
+    for part in parts() {
+        cluster.node("start", part).await;
     }
     cluster.wait_until_whole().await;
 

@@ -6,7 +6,7 @@ use tokio::task::JoinSet;
 
 use crate::support::http::{self, Rest, acknowledgement, value_and_source};
 use crate::support::resp::{Client, Reply};
-use crate::support::{alone, shared, tercet};
+use crate::support::{Cluster, alone, shared, tercet};
 
 const WORKERS: [&str; 4] = ["w1", "w2", "w3", "w4"];
 
@@ -105,9 +105,10 @@ async fn versions_and_conditions() {
 #[ignore = "slow: lists over a thousand keys on every worker"]
 async fn a_worker_lists_its_keys() {
     const KEYS: usize = 1_200;
-    let cluster = alone().await;
+    // In a shared cluster, a third replica might still list the keys of earlier tests.
+    let cluster = Cluster::start(&[]).await;
+    cluster.wait_until_whole().await;
     let (rest, mut client) = (cluster.rest(), cluster.client().await);
-    assert_eq!(client.command("FLUSHALL").await, Reply::ok());
     let mset: Vec<String> = std::iter::once("MSET".to_owned())
         .chain((0..KEYS).flat_map(|i| [format!("listed:{i}"), format!("value {i}")]))
         .collect();

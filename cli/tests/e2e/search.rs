@@ -51,8 +51,10 @@ async fn searches_stay_complete_through_a_failover_a_resharding_and_a_restore() 
     change(client, "HSET {a}2 text hay").await;
     cluster.node("kill", active).await;
     assert_found(client, 299, 301).await;
-    let log = std::fs::read_to_string(cluster.data_dir().join(format!("logs/{standby}.log"))).expect("a log");
-    assert!(log.contains("mirror=true"), "{log}");
+    // The build is logged after the searches that waited for it are woken.
+    let log = cluster.data_dir().join(format!("logs/{standby}.log"));
+    let is_logged = async || std::fs::read_to_string(&log).ok()?.contains("mirror=true").then_some(());
+    eventually("the index is built from the mirror", is_logged).await;
     cluster.node("start", active).await;
     cluster.wait_for_status("the standby is back", |status| status.frontends.len() == 2).await;
     assert_eq!(cluster.status().await.expect("a status").indexes[0].documents, 300);
