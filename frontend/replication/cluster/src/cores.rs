@@ -22,7 +22,7 @@ use tercet_common::pages::Pager;
 use tercet_common::round_trip::Distance;
 use tercet_common::{Key, PartitionId, ReplicaReply, UnixMillis, time};
 use tercet_core::{
-    CallId, Core, FilterBudget, Lacking, Outbox, Outgoing, Packing, Transfer, Tuning, WorkerIx,
+    CallId, Core, FilterBudget, Lacking, Missed, Outbox, Outgoing, Packing, Transfer, Tuning, WorkerIx,
 };
 use tercet_links::link::MoreRequests;
 use tercet_os::fail_stop::or_abort;
@@ -60,6 +60,9 @@ pub(crate) trait Outputs: Send + Sync {
     fn parked(&self, keys: Vec<Key>);
     /// Starts the work on large values that a core has requested. It is called under the core's lock.
     fn start_jobs(&self, transfers: Vec<Transfer>, lacking: Vec<Lacking>, packings: Vec<Packing>);
+    /// Queues the writes that workers have missed. It is called under the core's lock, so that a failed write is never
+    /// absent from both the core and the queue.
+    fn missed(&self, missed: Vec<(WorkerIx, Missed)>);
     /// Takes the results of the event at `now`, and must deliver its completions. If there are any, `operations_left`
     /// are still under way. It is called after the core is unlocked.
     fn finished(&self, results: Outbox, operations_left: Option<usize>, now: Duration);
@@ -342,6 +345,9 @@ impl Cores {
         }
         if has_jobs {
             outputs.start_jobs(take(&mut out.transfers), take(&mut out.lacking), take(&mut out.packings));
+        }
+        if !out.missed.is_empty() {
+            outputs.missed(take(&mut out.missed));
         }
         if !has_results {
             return drop(core);

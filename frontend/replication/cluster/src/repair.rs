@@ -53,6 +53,9 @@ struct Backlog {
     /// The partitions in which the worker may lack writes that this backlog cannot name. It is `None`, which stands for
     /// all partitions, until a delta sync has covered the time before this frontend's tenure.
     unnamed: Option<BTreeSet<PartitionId>>,
+    /// The partitions in which the worker is known to lack a write whose repair this backlog has given up. Unlike those of
+    /// `unnamed`, they stay while the worker has no room for the write.
+    given_up: BTreeSet<PartitionId>,
     /// The running total of missed writes that only a comparison of replicas can find: keys that
     /// did not fit into the queue, and uncertain flushes. (`unrepaired` counts those that need a
     /// delta sync.)
@@ -79,6 +82,7 @@ impl Backlog {
                 if self.keys.len() >= KEYS_MAX || self.key_bytes + bytes > KEY_BYTES_MAX {
                     self.forgotten += 1;
                     self.add_unnamed(key.partition());
+                    self.given_up.insert(key.partition());
                     return false;
                 }
                 self.key_bytes += bytes;
@@ -97,9 +101,14 @@ impl Backlog {
                 self.forgotten += 1;
                 self.add_unnamed(partition);
             }
+            Missed::UncertainPut(partition) => {
+                self.unrepaired += 1;
+                self.add_unnamed(partition);
+            }
             Missed::Unrepaired(partition) => {
                 self.unrepaired += 1;
                 self.add_unnamed(partition);
+                self.given_up.insert(partition);
             }
         }
         true
@@ -109,6 +118,11 @@ impl Backlog {
         if let Some(unnamed) = &mut self.unnamed {
             unnamed.insert(partition);
         }
+    }
+
+    /// Whether `standing` counts all the missed writes that this backlog cannot name.
+    fn is_covered_by(&self, standing: Standing) -> bool {
+        (self.forgotten, self.unrepaired) == (standing.forgotten, standing.unrepaired)
     }
 
     /// The partitions with queued keys or flushes.
@@ -203,10 +217,18 @@ impl RepairQueue {
 
     /// The (partition, worker) pairs with queued repairs.
     pub fn missed(&self) -> Vec<(PartitionId, WorkerIx)> {
+        self.pairs(|backlog| backlog.partitions().collect())
+    }
+
+    /// The (partition, worker) pairs with a missed write that is queued, is being repaired, or is left to a delta sync.
+    fn lacking(&self) -> Vec<(PartitionId, WorkerIx)> {
+        self.pairs(|it| it.partitions().chain(it.under_way.union(&it.given_up).copied()).collect())
+    }
+
+    fn pairs(&self, partitions: impl Fn(&Backlog) -> BTreeSet<PartitionId>) -> Vec<(PartitionId, WorkerIx)> {
         let queues = self.0.read();
         let of = |(worker, queue): (usize, &Queue)| {
-            let partitions = BTreeSet::from_iter(queue.backlog.lock().partitions());
-            partitions.into_iter().map(move |id| (id, worker as WorkerIx))
+            partitions(&queue.backlog.lock()).into_iter().map(move |id| (id, worker as WorkerIx))
         };
         queues.iter().enumerate().flat_map(of).collect()
     }
@@ -229,8 +251,18 @@ impl RepairQueue {
     pub fn synced(&self, worker: usize, covered: Standing, is_left_out: impl Fn(PartitionId) -> bool) {
         let queues = self.0.read();
         let Some(mut backlog) = queues.get(worker).map(|queue| queue.backlog.lock()) else { return };
-        if (backlog.forgotten, backlog.unrepaired) == (covered.forgotten, covered.unrepaired) {
+        if backlog.is_covered_by(covered) {
             backlog.unnamed.get_or_insert_with(|| PartitionId::all().collect()).retain(|id| is_left_out(*id));
+        }
+    }
+
+    /// Records that delta syncs have stored all the writes that `covered` counts, except in the partitions that they have
+    /// left open. It has no effect if the worker has missed further writes since.
+    pub fn restored(&self, worker: usize, covered: Standing, is_open: impl Fn(PartitionId) -> bool) {
+        let queues = self.0.read();
+        let Some(mut backlog) = queues.get(worker).map(|queue| queue.backlog.lock()) else { return };
+        if backlog.is_covered_by(covered) {
+            backlog.given_up.retain(|id| is_open(*id));
         }
     }
 
@@ -263,13 +295,22 @@ impl RepairQueue {
         behind
     }
 
-    /// Waits until every replica has all the writes that were put before the call.
-    pub(crate) async fn caught_up(&self, cores: &Cores) {
-        let mut behind = self.behind(cores);
+    /// Waits until every replica has all the writes that this frontend has put before the call.
+    pub(crate) async fn caught_up(&self, cores: &Cores, workers: &Workers) {
+        // A failed write moves from the cores to this queue, and its repair moves it back. So the cores are read twice.
+        let lacking = || {
+            let mut lacking = cores.being_written();
+            lacking.extend(self.lacking());
+            lacking.extend(cores.being_written());
+            // No sync reaches a worker that has lost the partition since.
+            lacking.retain(|(id, worker)| workers.group(*id).is_none_or(|group| group.contains(*worker)));
+            lacking
+        };
+        let mut behind = lacking();
         while !behind.is_empty() {
             tokio::time::sleep(TICK).await;
             // A replica that has caught up once has all the earlier writes.
-            let still = self.behind(cores);
+            let still = lacking();
             behind.retain(|replica| still.contains(replica));
         }
     }
@@ -406,6 +447,7 @@ mod tests {
         let key = "k".repeat(60_000);
         queue.add((0..2_000).map(|n| missed(&format!("{n}{key}"))).collect());
         assert_eq!(queue.standing(0).forgotten, 2_000 - queue.depth(0) as u64);
+        assert!(queue.lacking().len() > queue.missed().len(), "the forgotten keys are lacking too");
         let queues = queue.0.read();
         let backlog = queues[0].backlog.lock();
         assert!(backlog.key_bytes <= KEY_BYTES_MAX && backlog.keys.len() > 1_000);
@@ -449,16 +491,40 @@ mod tests {
     #[test]
     fn a_worker_is_behind_after_an_unnamed_miss_until_a_sync_has_covered_it() {
         let partition = PartitionId::new(7).unwrap();
-        for miss in [Missed::Unrepaired(partition), Missed::UncertainFlush(partition)] {
+        for miss in [Missed::Unrepaired, Missed::UncertainPut, Missed::UncertainFlush] {
             let queue = queue();
             let before = queue.standing(0);
             queue.synced(0, before, |_| false);
-            queue.add(vec![(0, miss)]);
+            queue.add(vec![(0, miss(partition))]);
             queue.synced(0, before, |_| false);
             assert!(queue.is_behind(0, partition) && !queue.is_behind(0, PartitionId::MIN));
             queue.synced(0, queue.standing(0), |_| false);
             assert!(!queue.is_behind(0, partition));
         }
+    }
+
+    /// WAIT relies on this.
+    #[test]
+    fn a_worker_lacks_a_missed_write_at_every_stage_until_it_is_stored() {
+        let (queue, partition) = (queue(), Key::new(Database::ZERO, "a").unwrap().partition());
+        let lacks = || queue.lacking() == [(partition, 0)];
+        queue.add(vec![(0, Missed::UncertainPut(partition))]);
+        assert_eq!(queue.lacking(), [], "nobody was promised that write");
+        queue.add(vec![missed("a")]);
+        assert!(lacks());
+        queue.take(0);
+        assert!(lacks(), "it is being repaired");
+        let before = queue.standing(0);
+        queue.repaired(0, vec![(0, Missed::Unrepaired(partition))]);
+        assert!(lacks(), "it is left to a sync");
+        queue.restored(0, before, |_| false);
+        assert!(lacks(), "that sync was too early");
+        queue.synced(0, queue.standing(0), |_| false);
+        assert!(lacks(), "the worker may have had no room");
+        queue.restored(0, queue.standing(0), |id| id == partition);
+        assert!(lacks(), "the sync has skipped the partition");
+        queue.restored(0, queue.standing(0), |_| false);
+        assert_eq!(queue.lacking(), []);
     }
 
     #[test]

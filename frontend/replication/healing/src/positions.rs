@@ -156,6 +156,11 @@ impl Positions {
         self.targets.get(&target).is_some_and(|target| target.whole.is_some() && target.is_synced())
     }
 
+    /// Whether a delta sync of `target` is due now or later, even if it has to wait for disk space.
+    pub fn needs_sync(&self, target: WorkerIx) -> bool {
+        self.targets.get(&target).is_some_and(|target| target.due.is_some())
+    }
+
     /// Whether a delta sync of the target should begin now.
     pub fn is_due(&self, target: WorkerIx, now: Duration) -> bool {
         self.targets.get(&target).and_then(|target| target.due).is_some_and(|due| due <= now)

@@ -228,7 +228,7 @@ impl Admin for ClusterEngine {
                 while has_lost_replica() || cluster.transactor.applied().await.is_err() {
                     tokio::time::sleep(TICK).await;
                 }
-                cluster.repairs.caught_up(&cluster.cores).await;
+                cluster.repairs.caught_up(&cluster.cores, &cluster.workers).await;
             };
             match timeout {
                 _ if !cluster.workers.is_formed() => false,

@@ -7,7 +7,7 @@ use tercet_common::sync::HighWaterMark;
 use tercet_common::{Key, ReplicaReply};
 use tercet_coordinator::databases::numbering::Layout;
 use tercet_core::{
-    CallKind, CallOutcome, Completion, Lacking, Outbox, Packing, SideEffects, Transfer, WorkerIx,
+    CallKind, CallOutcome, Completion, Lacking, Missed, Outbox, Packing, SideEffects, Transfer, WorkerIx,
 };
 use tercet_links::link::Events;
 
@@ -54,20 +54,20 @@ impl Outputs for Cluster {
         self.bodies.start(transfers, lacking);
     }
 
+    fn missed(&self, missed: Vec<(WorkerIx, Missed)>) {
+        let workers: SmallVec<WorkerIx, 4> = missed.iter().map(|(worker, _)| *worker).collect();
+        // Queue it first, so that healing never hears of a miss that the queue does not have yet.
+        self.repairs.add(missed);
+        self.healing.suspects.missed(workers);
+    }
+
     fn finished(&self, results: Outbox, operations_left: Option<usize>, now: Duration) {
         if !results.tombstones.is_empty() {
             self.inspector.remember_names(&results.tombstones);
             self.healing.deletions.deleted(&results.tombstones);
         }
         self.account(&results, operations_left, now);
-        let Outbox { completions, missed, side_effects, .. } = results;
-        if !missed.is_empty() {
-            let workers: SmallVec<WorkerIx, 4> = missed.iter().map(|(worker, _)| *worker).collect();
-            // Queue it first, so that healing never hears of a miss that the queue does not have
-            // yet.
-            self.repairs.add(missed);
-            self.healing.suspects.missed(workers);
-        }
+        let Outbox { completions, side_effects, .. } = results;
         // First, so that `expired` precedes the events of the write that has replaced the key.
         announce(&self.context, side_effects);
         completions.into_iter().for_each(|completion| self.bodies.deliver(completion));

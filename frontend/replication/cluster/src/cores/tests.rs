@@ -20,6 +20,8 @@ impl Outputs for Delivery {
 
     fn start_jobs(&self, _: Vec<Transfer>, _: Vec<Lacking>, _: Vec<Packing>) {}
 
+    fn missed(&self, _: Vec<(WorkerIx, Missed)>) {}
+
     fn finished(&self, results: Outbox, _: Option<usize>, _: Duration) {
         results.completions.into_iter().for_each(Completion::deliver);
     }

@@ -225,6 +225,11 @@ impl Tasks {
                     let is_left_out = |id| self.positions.is_left_out(worker, id);
                     self.shard.repairs.synced(usize::from(worker), repairs, is_left_out);
                 }
+                if !self.positions.needs_sync(worker) {
+                    let is_open =
+                        |id| self.positions.is_left_out(worker, id) || self.shard.healing.suspects.has(id);
+                    self.shard.repairs.restored(usize::from(worker), repairs, is_open);
+                }
             }
             if present.is_some() && self.positions.is_due(worker, now) {
                 self.schedule.delta();
