@@ -1,6 +1,5 @@
 //! Tests of a whole frontend over real workers, whose in-memory disks are short of space or damaged.
 
-use futures_util::future::join_all;
 use tercet_common::{Content, Database, Key, Row};
 use tercet_core::transactions::names::Names;
 use tercet_worker::Worker;
@@ -23,10 +22,12 @@ async fn stop(frontend: Frontend, workers: Vec<Worker>) {
     }
 }
 
-async fn until_all_workers_store(frontend: &Frontend) {
+/// Writes a key that none of the disks has yet, until all of them have it.
+async fn until_all_workers_store(frontend: &Frontend, disks: &[MemoryDisk; 3], name: &'static str) {
+    let key = Key::new(Database::ZERO, name).unwrap();
     until(async || {
-        let mut client = connect(frontend).await;
-        client.answer("SET small v").await == "OK" && client.answer("WAIT 2 100").await == "2"
+        connect(frontend).await.answer(&format!("SET {name} v")).await == "OK"
+            && disks.iter().all(|disk| disk.peek(key.partition(), key.hash()).row.is_some())
     })
     .await;
 }
@@ -40,7 +41,7 @@ async fn a_worker_without_room_for_copies_takes_the_pieces_that_a_put_needs() {
     for command in ["EXPIRE large 1000 => 1", "GETRANGE large -2 -1 => vv"] {
         let disks = empty_disks();
         let (frontend, mut workers) = start(&disks).await;
-        until_all_workers_store(&frontend).await;
+        until_all_workers_store(&frontend, &disks, "first").await;
         workers.remove(2).stop().await.unwrap();
         let set = tercet_resp::testing::frame('*', &format!("SET large {value}"));
         connect(&frontend).await.ask(&set, "+OK\r\n").await;
@@ -49,7 +50,7 @@ async fn a_worker_without_room_for_copies_takes_the_pieces_that_a_put_needs() {
 
         disks[2].set_room(Room::default());
         let (frontend, mut workers) = start(&disks).await;
-        until_all_workers_store(&frontend).await;
+        until_all_workers_store(&frontend, &disks, "second").await;
         let has_value = || disks[2].peek(key.partition(), key.hash()).row.is_some();
         assert!(!has_value(), "a repair has ignored the lack of room");
         workers.remove(0).stop().await.unwrap();
@@ -68,7 +69,7 @@ async fn the_status_names_recover_if_the_log_or_the_numbering_is_damaged_on_all_
     let check = async |key: Key, what: &str, passes_checksum: bool| {
         let disks = empty_disks();
         let (frontend, workers) = start(&disks).await;
-        until_all_workers_store(&frontend).await;
+        until_all_workers_store(&frontend, &disks, "first").await;
         stop(frontend, workers).await;
         let head = disks.iter().find_map(|disk| disk.peek(LOG.partition(), LOG.head().hash()).row).unwrap();
         let with = |text| Row {
@@ -92,8 +93,9 @@ async fn the_status_names_recover_if_the_log_or_the_numbering_is_damaged_on_all_
         stop(frontend, workers).await;
     };
     let keys = [(LOG.head(), "the transaction log"), (LOG.numbering(), "the numbering of the databases")];
-    join_all(
-        keys.iter().flat_map(|(key, what)| [false, true].map(|passes| check(key.clone(), what, passes))),
-    )
-    .await;
+    for (key, what) in keys {
+        for passes_checksum in [false, true] {
+            check(key.clone(), what, passes_checksum).await;
+        }
+    }
 }

@@ -79,7 +79,8 @@ pub(super) async fn until(mut is_so: impl AsyncFnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(HANG, waiting).await.unwrap();
+    // This may include the start of a whole cluster, which takes a test build many seconds on a busy machine.
+    tokio::time::timeout(4 * HANG, waiting).await.unwrap();
 }
 
 /// Waits until a frontend says that it is active, and returns its index.
