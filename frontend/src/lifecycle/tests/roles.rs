@@ -309,7 +309,8 @@ async fn many_cores_serve_and_count_their_keys() {
     for n in 1..=12 {
         client.play(&format!("SET a{n} 1 => OK\nINCR b{n} => 1\nGET a{n} => 1\nDBSIZE => {}", 2 * n)).await;
     }
-    assert!(client.answer("INFO keyspace").await.contains("db0:keys=24,"));
+    // INFO gives a slow count up.
+    until(async || client.answer("INFO keyspace").await.contains("db0:keys=24,")).await;
 }
 
 #[tokio::test]
