@@ -400,7 +400,7 @@ impl Batch {
         if let Some(Queued { key, .. }) = self.ops.first().filter(|_| error == OpError::Uncertain) {
             for worker in group.everyone() {
                 out.report_missed(group, worker, Missed::Key(key.clone()));
-                out.report_missed(group, worker, Missed::UncertainPut(key.partition()));
+                out.report_missed(group, worker, Missed::Doubtful(key.partition()));
             }
         }
         self.ops.into_iter().for_each(|op| op.finish(Err(error.clone()), out));

@@ -214,9 +214,13 @@ impl Call {
             },
             Answer::Reply(_) => return None,
         };
+        // Such a replica has usually just collected the tombstone that the others still hold.
+        let is_below_threshold =
+            matches!(answer, Answer::Reply(ReplicaReply::Refused(Refusal::GcThreshold { .. })));
         match (self.kind, self.target, self.row) {
             (CallKind::Flush, Target::Repair(partition), _) => Some(Missed::UncertainFlush(partition)),
             (_, _, Some((key, _))) if is_retried => Some(Missed::Key(key)),
+            (_, _, Some((key, _))) if is_below_threshold => Some(Missed::Doubtful(key.partition())),
             (_, _, Some((key, _))) => Some(Missed::Unrepaired(key.partition())),
             // The call carried no version that is known to be chosen.
             (_, _, None) => None,
@@ -362,6 +366,8 @@ mod tests {
         assert_eq!(missed(put(), 0, refused(Refusal::NoRoom)), Some(Missed::Key(key("k"))));
         assert_eq!(missed(put(), 0, refused(Refusal::Invalid)), None);
         assert_eq!(missed(repair(), 0, refused(Refusal::NoRoom)), Some(unrepaired));
+        let collected = refused(Refusal::GcThreshold { gc_threshold: row(1).ballot });
+        assert_eq!(missed(repair(), 0, collected), Some(Missed::Doubtful(key("k").partition())));
         assert_eq!(missed(repair(), 0, Answer::Lost), Some(Missed::Key(key("k"))));
         assert_eq!(missed(repair(), 3, refused(Refusal::NoRoom)), None, "it is joining");
     }

@@ -159,8 +159,8 @@ pub enum Missed {
     },
     /// A flush with an unknown outcome, which must not be resent. A comparison resolves it.
     UncertainFlush(PartitionId),
-    /// A put with an unknown outcome, which may yet reach some replicas. A delta sync finds it if it does.
-    UncertainPut(PartitionId),
+    /// The replica may lack a write in this partition, such as a put with an unknown outcome. A delta sync finds out.
+    Doubtful(PartitionId),
     /// The replica lacks a write in this partition that a read cannot repair. A delta sync finds it.
     Unrepaired(PartitionId),
 }

@@ -204,7 +204,7 @@ impl Frontend {
                     }
                 }
                 // The simulation compares all partitions, again and again.
-                Missed::UncertainFlush(_) | Missed::UncertainPut(_) | Missed::Unrepaired(_) => {}
+                Missed::UncertainFlush(_) | Missed::Doubtful(_) | Missed::Unrepaired(_) => {}
             }
         }
     }

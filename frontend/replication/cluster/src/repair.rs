@@ -101,7 +101,7 @@ impl Backlog {
                 self.forgotten += 1;
                 self.add_unnamed(partition);
             }
-            Missed::UncertainPut(partition) => {
+            Missed::Doubtful(partition) => {
                 self.unrepaired += 1;
                 self.add_unnamed(partition);
             }
@@ -491,7 +491,7 @@ mod tests {
     #[test]
     fn a_worker_is_behind_after_an_unnamed_miss_until_a_sync_has_covered_it() {
         let partition = PartitionId::new(7).unwrap();
-        for miss in [Missed::Unrepaired, Missed::UncertainPut, Missed::UncertainFlush] {
+        for miss in [Missed::Unrepaired, Missed::Doubtful, Missed::UncertainFlush] {
             let queue = queue();
             let before = queue.standing(0);
             queue.synced(0, before, |_| false);
@@ -508,8 +508,8 @@ mod tests {
     fn a_worker_lacks_a_missed_write_at_every_stage_until_it_is_stored() {
         let (queue, partition) = (queue(), Key::new(Database::ZERO, "a").unwrap().partition());
         let lacks = || queue.lacking() == [(partition, 0)];
-        queue.add(vec![(0, Missed::UncertainPut(partition))]);
-        assert_eq!(queue.lacking(), [], "nobody was promised that write");
+        queue.add(vec![(0, Missed::Doubtful(partition))]);
+        assert_eq!(queue.lacking(), [], "no acknowledged write is known to be missing");
         queue.add(vec![missed("a")]);
         assert!(lacks());
         queue.take(0);
